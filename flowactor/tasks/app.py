@@ -242,6 +242,9 @@ class App(engine.App):
     def _is_at_most_once_task(self, call: Call | None) -> bool:
         return self._host is not None and self._host.is_at_most_once(call)
 
+    def _is_at_most_once_framework_task(self, item: object) -> bool:
+        return self._host is not None and self._host.is_at_most_once_framework_task(item)
+
 
 def add_framework(app: App, framework: Framework) -> None:
     """Let a new app run the tasks of another framework too."""

@@ -8,10 +8,12 @@ from flowactor.codec.values import decode_value
 from flowactor.identity import TASK_TYPE
 from flowactor.tasks.attempts import run_attempt
 from flowactor.tasks.jobs import JOB_INPUT, Job
+from flowactor.tasks.options import TaskOptions
 from flowactor.tasks.registry import DeclaredTask, Registry, run_task
 from flowactor.tasks.sources import BoundJob, TaskSource
 from flowactor.workflow import App
 from flowactor.workflow.starting.calls import Call
+from flowactor.workflow.steps.transactional import has_single_attempt
 
 
 class Framework(TaskSource, Protocol):
@@ -23,6 +25,9 @@ class Framework(TaskSource, Protocol):
 
     def values_of(self, option: str) -> Iterable[Any]:
         """Every value that one of its tasks may have for an option."""
+
+    def declaration_of(self, item: object) -> tuple[object, TaskOptions] | None:
+        """The function and the options of an object, or None unless it is one of its tasks."""
 
     def may_use_processes(self) -> bool:
         """False while the option ``process`` must be ignored."""
@@ -74,20 +79,40 @@ class AppTasks:
         return any(queue.name == name for queue in self._app.queues)
 
     def is_at_most_once(self, call: Call | None) -> bool:
-        """True for the call of a task with the option ``at_most_once``. If the call is unknown, or
-        this node cannot read it, any task with that option counts.
+        """True for the call of a task that ``must_not_repeat``. If the call is unknown, or this
+        node cannot read it, any such task counts.
         """
-        values = [task.options.at_most_once for task in self._tasks.values()]
-        if self._framework:
-            values += self._framework.values_of("at_most_once")
         if call is None:
-            return any(values)
+            return self._may_have_at_most_once_task()
         if call.name != TASK_TYPE:
             return False
         try:
             (job,) = decode_value(call.arguments, JOB_INPUT)
-            if job.backend and not any(values):  # a task of ``@app.task`` may not be imported yet
+            # A task of ``@app.task`` may not be imported yet.
+            if job.backend and not self._may_have_at_most_once_task():
                 return False
-            return bool(self.bind(job, checks_arguments=False).options.at_most_once)
+            bound = self.bind(job, checks_arguments=False)
         except Exception:  # noqa: BLE001  # importing a task runs the project's code
-            return any(values)
+            return self._may_have_at_most_once_task()
+        return must_not_repeat(bound.function, bound.options)
+
+    def is_at_most_once_framework_task(self, item: object) -> bool:
+        """True if the object is one of the framework's tasks, and it ``must_not_repeat``."""
+        declaration = self._framework.declaration_of(item) if self._framework else None
+        return declaration is not None and must_not_repeat(*declaration)
+
+    def _may_have_at_most_once_task(self) -> bool:
+        if any(must_not_repeat(task.function, task.options) for task in self._tasks.values()):
+            return True
+        if self._framework is None:
+            return False
+        return any(self._framework.values_of("at_most_once")) or any(
+            policy.rule().is_single for policy in self._framework.values_of("retry")
+        )
+
+
+def must_not_repeat(function: object, options: TaskOptions) -> bool:
+    """True if a task has the option ``at_most_once``, or a single attempt."""
+    if options.at_most_once:
+        return True
+    return options.retry is not None and has_single_attempt(function, options.retry.rule())

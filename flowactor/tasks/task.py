@@ -14,6 +14,7 @@ from flowactor.client.handle import WorkflowHandle
 from flowactor.errors import InvalidInput, UnknownWorkflowType, WorkflowMisuse
 from flowactor.sync.handle import WorkflowHandle as BlockingHandle
 from flowactor.tasks.arguments import TaskArguments
+from flowactor.tasks.hosting import must_not_repeat
 from flowactor.tasks.jobs import NOT_ENQUEUED, Job
 from flowactor.tasks.options import DEFAULT_QUEUE, RETENTION, TaskOptions
 from flowactor.tasks.registry import DECLARED, DeclaredTask, job_call
@@ -153,7 +154,7 @@ class Task(DeclaredTask, Generic[P, R]):
 
     def __flowactor_at_most_once__(self) -> bool:
         """Lets ``AtMostOnceWork`` recognize the workflows that enqueue such a task."""
-        return bool(self.options.at_most_once)
+        return must_not_repeat(self.function, self.options)
 
     def __repr__(self) -> str:
         return f"<task {self.name}>"

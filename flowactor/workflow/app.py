@@ -289,7 +289,11 @@ class App:
         """Called if ``workflows`` was omitted. ``flowactor.tasks.app`` then prepares for tasks."""
 
     def _is_at_most_once_task(self, call: Call | None) -> bool:  # noqa: ARG002  # it has no tasks
-        """True if the call may be a task with ``at_most_once``. None stands for an unknown call."""
+        """True if the call may be a task that must not run twice. None is an unknown call."""
+        return False
+
+    def _is_at_most_once_framework_task(self, item: object) -> bool:  # noqa: ARG002  # as above
+        """True if the object is a task of a framework, such as Django, and must not run twice."""
         return False
 
     def _stand_in(self, workflow_type: str, version: int) -> WorkflowDefinition | None:  # noqa: ARG002

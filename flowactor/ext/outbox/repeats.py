@@ -3,6 +3,7 @@
 Suppose that ten payouts were enqueued and paid after the last backup. The restored cluster knows
 nothing of them, and would pay everybody again. The journal shows that they were delivered, but not
 whether they have run. So their rows return to the outbox with an error, and an operator decides.
+A step or task with a single attempt is at-most-once work too (``AtMostOnceWork``).
 """
 
 from collections.abc import Callable
@@ -34,7 +35,7 @@ class Repeats:
         return at_most_once_test(self._client)
 
     def needs_decision(self, row: Row) -> bool:
-        """True if delivering the row again may repeat an at-most-once step."""
+        """True if delivering the row again may repeat an at-most-once step or a single attempt."""
         if isinstance(row, Start) and row.not_before > self._now:
             return False  # its run cannot have begun yet
         return self._is_at_most_once(self._content_of(row))

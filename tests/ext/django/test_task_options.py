@@ -28,6 +28,7 @@ from tests.waiting import until
 FLAKY = tasks.flaky.module_path
 JITTERED = {"every": 600, "jitter": 60}
 TWICE = fa.RetryPolicy(initial_interval=0.01, maximum_attempts=2)
+SINGLE = fa.RetryPolicy(maximum_attempts=1)
 EVENTS = []
 WAKE = threading.Event()
 
@@ -127,10 +128,35 @@ def test_the_relay_recognizes_at_most_once_tasks():
     calls.append(None)
     for entries, expected in (
         ({greet.module_path: {"at_most_once": True}}, [True, False, True]),
+        ({greet.module_path: {"retry": SINGLE}}, [True, False, True]),
+        ({greet.module_path: {"retry": fa.FAIL_ON_ERROR}}, [False, False, False]),
+        ({greet.module_path: {"retry": TWICE}}, [False, False, False]),
         ({}, [False, False, False]),
     ):
         with with_tasks(entries):
             assert list(map(AtMostOnceWork(make_app()).may_include, calls)) == expected
+
+
+@pytest.mark.parametrize(
+    ("target", "options", "is_held"),
+    [
+        (greet, {"at_most_once": True}, True),
+        (greet, {"retry": SINGLE}, True),
+        (greet, {"retry": fa.FAIL_ON_ERROR}, False),
+        (old_write, {"retry": SINGLE}, False),
+    ],
+)
+def test_the_relay_judges_a_workflow_by_the_tasks_that_it_starts(target, options, is_held):
+    """A task with ``once`` is safe to repeat, despite its single attempt."""
+
+    @fa.workflow
+    async def welcome() -> None:
+        await fa.execute_child(fa.call(target, "ann"))
+
+    calls = [call_of(job_of(target, ["ann"], {}, timezone.now()), target), fa.call(welcome)]
+    with with_tasks({target.module_path: options}):
+        work = AtMostOnceWork(make_app([welcome]))
+        assert list(map(work.may_include, calls)) == [is_held, is_held]
 
 
 def test_the_most_specific_entry_wins_for_each_option():

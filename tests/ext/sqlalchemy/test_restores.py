@@ -221,11 +221,14 @@ def test_version_0_3_0_runs_side_by_side(tmp_path):
         assert shop.column(shop.db.starts.c.id) == []
 
 
-def test_at_most_once_work_waits_for_a_decision_after_a_restore(small_shop):
+@pytest.mark.parametrize(
+    "options", [{"at_most_once": True}, {"retry": fa.RetryPolicy(maximum_attempts=1)}], ids=",".join
+)
+def test_at_most_once_work_waits_for_a_decision_after_a_restore(small_shop, options):
     """Other rows are delivered again as usual, and so is a row that the operator releases."""
     shop, paid = small_shop, []
 
-    @fa.step(at_most_once=True)
+    @fa.step(**options)
     def pay(name: str) -> None:
         paid.append(name)
 

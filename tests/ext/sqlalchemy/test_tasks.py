@@ -105,12 +105,15 @@ def test_a_task_goes_to_the_database_of_its_session(small_shop, tmp_path):
         assert other.column(second.starts.c.not_before) == [pytest.approx(due.timestamp(), abs=60)]
 
 
-def test_an_at_most_once_task_waits_for_a_decision_after_a_restore(small_shop):
+@pytest.mark.parametrize(
+    "options", [{"at_most_once": True}, {"retry": fa.RetryPolicy(maximum_attempts=1)}], ids=",".join
+)
+def test_an_at_most_once_task_waits_for_a_decision_after_a_restore(small_shop, options):
     """An ordinary task is delivered again, and so is one that was not due yet."""
     shop, done = small_shop, []
     app = fa.App(databases=[shop.db])
 
-    @app.task(at_most_once=True)
+    @app.task(**options)
     def pay() -> None:
         done.append("pay")
 

@@ -1,0 +1,89 @@
+"""Which starts a restored outbox holds back, because they may repeat a single attempt."""
+
+import pytest
+
+import flowactor as fa
+from flowactor.workflow.at_most_once_work import AtMostOnceWork
+from flowactor.workflow.steps.transactional import mark_transactional
+
+SINGLE = fa.RetryPolicy(maximum_attempts=1)
+CASES = pytest.mark.parametrize(
+    ("retry", "has_once", "is_held"),
+    [
+        (SINGLE, False, True),
+        (SINGLE, True, False),
+        (fa.FAIL_ON_ERROR, False, False),
+        (fa.RetryPolicy(maximum_attempts=2), False, False),
+        (None, False, False),
+    ],
+)
+
+
+def payment(*, has_once):
+    def pay() -> None: ...
+
+    if has_once:
+        mark_transactional(pay)
+    return pay
+
+
+@CASES
+def test_a_step_is_held_back_if_an_interruption_would_not_repeat_it(retry, has_once, is_held):
+    """The same goes for a workflow that calls it, and for a row that cannot be read."""
+    pay = fa.step(retry=retry)(payment(has_once=has_once))
+
+    @fa.workflow
+    async def order() -> None:
+        await pay()
+
+    work = AtMostOnceWork(fa.App([pay, order]))
+    calls = [fa.call(pay.run), fa.call(order), None]
+    assert list(map(work.may_include, calls)) == [is_held] * 3
+
+
+@CASES
+def test_a_task_is_held_back_if_an_interruption_would_not_repeat_it(retry, has_once, is_held):
+    """The same goes for a workflow that calls it, and for a row that cannot be read."""
+
+    @fa.workflow
+    async def order() -> None:
+        await pay()
+
+    app = fa.App([order])
+    pay = app.task(retry=retry)(payment(has_once=has_once))
+    calls = [fa.call(pay), fa.call(order), None]
+    assert list(map(AtMostOnceWork(app).may_include, calls)) == [is_held] * 3
+
+
+@fa.step
+def charge() -> None: ...
+
+
+@fa.workflow
+async def named_policy() -> None:
+    await charge.options(retry=SINGLE)()
+
+
+@fa.workflow
+async def written_policy() -> None:
+    await charge.options(retry=fa.RetryPolicy(maximum_attempts=1))()
+
+
+@fa.workflow
+async def unknown_limit(limit: int = 1) -> None:
+    await charge.options(retry=fa.RetryPolicy(maximum_attempts=limit))()
+
+
+@fa.workflow
+async def repeatable_policies() -> None:
+    await charge.options(retry=fa.FAIL_ON_ERROR)()
+    await charge.options(retry=fa.RetryPolicy(initial_interval=1))()
+    await charge.options(retry=fa.RetryPolicy(maximum_attempts=3))()
+    await charge.options(retry=fa.RetryPolicy(maximum_attempts=1, repeats_interrupted=True))()
+
+
+def test_a_workflow_may_set_the_single_attempt_where_it_calls_the_step():
+    """A limit that only the run can tell counts as a single attempt."""
+    workflows = [named_policy, written_policy, unknown_limit, repeatable_policies]
+    work = AtMostOnceWork(fa.App(workflows))
+    assert [work.may_include(fa.call(each)) for each in workflows] == [True, True, True, False]
