@@ -185,11 +185,14 @@ def check_options(matching: object, before: str, repair: str, keys: object) -> N
     """Raise ``InvalidInput`` unless a fork can have these options."""
     if matching not in get_args(Matching):
         raise InvalidInput(
-            f"matching is {matching!r:.80}, but it must be 'strict', which is the default, or"
-            " 'arguments'"
+            f"matching is {matching!r:.80}, but it must be 'strict' or 'arguments'. Leave the"
+            " option out to get the default, 'strict'"
         )
     if keys not in get_args(Keys):
-        raise InvalidInput(f"keys is {keys!r:.80}, but it must be 'keep' or 'new'")
+        raise InvalidInput(
+            f"keys is {keys!r:.80}, but it must be 'keep' or 'new'. Leave the option out to get the"
+            " default, 'keep'"
+        )
     if before and repair:
         raise InvalidInput(
             "pass either before, to repeat all later calls, or repair, to keep finished work"
