@@ -1,10 +1,12 @@
 """The release command refuses mistakes, and the table of releases matches the files and pages."""
 
+import re
 import tarfile
 
 import pytest
 
 from tests.released import release
+from tests.released.manual.archive import ARCHIVED
 from tests.released.releases import HERE, RELEASES, SUPPORTED, archive_of, manual_archive_of
 
 
@@ -47,3 +49,12 @@ def test_the_command_finds_the_tables_of_the_manual():
     assert set(page.splitlines()) ^ set(before.splitlines()) == {"| 91 | 9.1.0 | bbbbbbbb |"}
     page = release.with_released_level(release.LEVELS_PAGE.read_text(), release.LEVEL, "9.1.0")
     assert f"\n| {release.LEVEL} | 9.1.0 | [" in page
+
+
+def test_the_tests_for_the_next_manual_need_no_other_tests():
+    """Otherwise they could not run from its archive, and only the release would notice that."""
+    paths = [release.ROOT / path for path in ARCHIVED if path.startswith("tests/")]
+    files = {file for path in paths for file in (path.glob("*.py") if path.is_dir() else [path])}
+    source = "".join(file.read_text() for file in files)
+    modules = re.findall(r"(?m)^ *(?:from|import) (tests\S*)", source)
+    assert {release.ROOT / f"{module.replace('.', '/')}.py" for module in modules} <= files
