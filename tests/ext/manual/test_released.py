@@ -22,6 +22,7 @@ pytestmark = pytest.mark.processes
 
 STAND_INS = {"pandas.py": "", "my_workflows.py": "import flowactor as fa\n\napp = fa.App([])\n"}
 """For a library that is too large to install, and for the reader's own code."""
+LOAD_FILE = HERE / "manual/load_file.py"
 OUTCOME = re.compile(r"^(PASSED|FAILED|ERROR) (\S+)", re.MULTILINE)
 
 
@@ -49,13 +50,30 @@ def other_files(page):
     return files
 
 
+def unpack_package(version, folder):
+    with tarfile.open(archive_of(version)) as archive:
+        archive.extractall(folder / "package", filter="data")
+    return folder / "package"
+
+
+def loads_in_release(version, folder, file):
+    """False if the file needs something that only the page's prose provides, such as a secret."""
+    try:
+        run_python(folder, LOAD_FILE, file, path=[unpack_package(version, folder)])
+    except AssertionError:
+        return False
+    return True
+
+
 def pages_with_fragments(manual):
     return [page for page in manual.pages() if other_files(manual.root / page)]
 
 
 @pytest.mark.parametrize(("page", "version"), cases(pages_with_fragments))
 def test_the_fragments_of_a_page_load(version, page, tmp_path):
-    """Each ``py`` block executes, so its imports, decorators, options and lifespans still work."""
+    """Each ``py`` block that executes with the release still does, including its decorators,
+    options and lifespans.
+    """
     files = other_files(manual_of(version).root / page)
     for file, code in (STAND_INS | files).items():
         for_django_5 = code.replace("django.tasks", "django_tasks")  # as the manual says
@@ -66,7 +84,11 @@ def test_the_fragments_of_a_page_load(version, page, tmp_path):
             config = fa.NodeConfig(data=tmp_path / "node", listen=address, bootstrap=True)
             running.enter_context(fa.sync.Node(fa.App([]), config))
         for file in files:
-            run_python(tmp_path, HERE / "manual/load_file.py", file)
+            try:
+                run_python(tmp_path, LOAD_FILE, file)
+            except AssertionError:
+                if loads_in_release(version, tmp_path, file):
+                    raise
 
 
 @pytest.mark.parametrize("version", SUPPORTED)
@@ -87,8 +109,6 @@ def examples_with_tests(manual):
 @pytest.mark.parametrize(("example", "version"), cases(examples_with_tests))
 def test_the_tests_of_an_example_end_as_in_the_release(version, example, tmp_path):
     """Some examples have a bug on purpose, so the same tests must pass and fail the crash test."""
-    with tarfile.open(archive_of(version)) as archive:
-        archive.extractall(tmp_path / "package", filter="data")
 
     def outcomes(package, folder):
         shutil.copytree(manual_of(version).root / example, folder)
@@ -96,7 +116,7 @@ def test_the_tests_of_an_example_end_as_in_the_release(version, example, tmp_pat
         script = "import pytest; pytest.main(['-rA', '--tb=no', '--crash-test'])"
         return sorted(OUTCOME.findall(run_python(folder, "-c", script, path=[package])))
 
-    released = outcomes(tmp_path / "package", tmp_path / "released")
+    released = outcomes(unpack_package(version, tmp_path), tmp_path / "released")
     assert released
     with works(version, "example", example):
         assert outcomes(ROOT, tmp_path / "today") == released

@@ -140,10 +140,12 @@ def move_to_free_address(folder: Path) -> str:
 
 def run_python(folder: Path, *arguments, path=(ROOT,)) -> str:
     """Run Python in the folder, and return stdout. The assertion quotes the output of a failure."""
+    [unused] = free_addresses(1)  # for a program that would connect to the default address
+    variables = {"PYTHONPATH": os.pathsep.join(map(str, path)), "FLOWACTOR_CONNECT": unused}
     done = subprocess.run(
         [sys.executable, *arguments],
         cwd=folder,
-        env=os.environ | ENVIRONMENT | {"PYTHONPATH": os.pathsep.join(map(str, path))},
+        env=os.environ | ENVIRONMENT | variables,
         capture_output=True,
         text=True,
         check=False,

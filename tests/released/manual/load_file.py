@@ -6,6 +6,7 @@ A file that mentions Django gets a small project, and Django checks the settings
 defines. A FastAPI service is started and stopped.
 """
 
+import os
 import runpy
 import sys
 from pathlib import Path
@@ -23,6 +24,7 @@ def set_up_django() -> None:
     settings.configure(
         INSTALLED_APPS=["flowactor.ext.django", *backport],
         DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+        FLOWACTOR={"connect": os.environ["FLOWACTOR_CONNECT"]},
         TASKS={"default": {"BACKEND": "flowactor.ext.django.Backend"}},
     )
     django.setup()
