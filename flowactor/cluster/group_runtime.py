@@ -14,6 +14,7 @@ from flowactor.cluster.group.replicas import Replica
 from flowactor.cluster.runs.background_check import BackgroundCheck
 from flowactor.cluster.runs.disk_reports import DiskReports
 from flowactor.cluster.runs.large_sealing import LargeSealing
+from flowactor.cluster.runs.later_processes import LaterProcesses
 from flowactor.cluster.runs.message_delivery import Courier, RoutedGroups
 from flowactor.cluster.runs.old_debounces import OldDebounces
 from flowactor.cluster.runs.old_events import OldEventFilter
@@ -164,7 +165,7 @@ class GroupRuntime:
         self,
         replica: Replica,
         node: NodeId,
-        make: Callable[[RunId], RunActor],
+        make: Callable[[RunId, LaterProcesses], RunActor],
         app: App,
         calls: TrackedCalls,
         idle: IdleRuns,
@@ -270,10 +271,10 @@ def _actor_factory(
     observer: Observer,
     code: UserCode,
     receivers: Receivers,
-) -> Callable[[RunId], RunActor]:
+) -> Callable[[RunId, LaterProcesses], RunActor]:
     shortcuts = TaskShortcuts(group, node, incarnation)
 
-    def make(run_id: RunId) -> RunActor:
+    def make(run_id: RunId, later: LaterProcesses) -> RunActor:
         """Create the actor of an open run, with the definition that the run was started with."""
         run = group.machine.runs[run_id]
         return RunActor(
@@ -284,6 +285,7 @@ def _actor_factory(
             definition=app.find(run.workflow_type, run.version),
             steps=steps,
             shortcuts=shortcuts,
+            later=later,
             clock=clock,
             observer=observer,
             side=code,

@@ -313,6 +313,7 @@ RULES: Final = (
     "updates_take_turns",
     "versions_never_repeat",
     "stored_field_is_not_erased",
+    "newer_field_is_not_dropped",
     "default_is_filled_in_once",
     "values_keep_their_meaning",
     "dict_fits_in_any_order",

@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
+from flowactor.cluster.runs.later_processes import LaterProcesses
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.user_code import untyped_calls
@@ -128,3 +129,12 @@ def converters_are_not_described(original: Original, describer: Any, converter: 
 def keys_lose_their_type(original: Original, keys: Any, shapes: str) -> str:
     """A node without the source code of an actor reads the keys of its ``Map`` as strings."""
     return ""
+
+
+@mutant(
+    LaterProcesses.known_field,
+    rule="newer_field_is_not_dropped",
+    test="tests/features/values/test_newer_fields.py::test_children_keep_a_new_field",
+)
+def every_node_has_the_newest_code(original: Original, later: Any, *asked: Any) -> None:
+    """An old node charges for an order that was meant as a dry run."""

@@ -319,9 +319,9 @@ class CodeSession:
             case CaughtUp():
                 self.continues = answer.continues
             case Diverged():
-                was_activating = self.activating is not None
+                ends_turn = self.activating is not None or self._awaited is StepsFound
                 self._client.on_diverged(answer)
-                if was_activating:  # that ends a turn, and it takes another one to park the run
+                if ends_turn:  # it takes another turn to park the run
                     self._client.wake()
             case Blocked():
                 self._client.on_blocked(answer.reason, counts=answer.counts)

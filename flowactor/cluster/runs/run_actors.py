@@ -49,6 +49,7 @@ from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.runs.background_check import BackgroundCheck
 from flowactor.cluster.runs.call_waiters import CallWaiters
 from flowactor.cluster.runs.code_session import QueryRequest
+from flowactor.cluster.runs.later_processes import LaterProcesses
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
 from flowactor.cluster.runs.run_actor import AwaitedRun, Recheck, RunActor, RunActorMessage
 from flowactor.cluster.runs.run_scheduler import ActorScheduler
@@ -106,7 +107,7 @@ class RunActors:
         *,
         node: NodeId,
         group: ExecutionGroup,
-        make: Callable[[RunId], RunActor],
+        make: Callable[[RunId, LaterProcesses], RunActor],
         variables: VariableActors,
         observer: Observer,
         idle: IdleRuns,
@@ -121,6 +122,7 @@ class RunActors:
         self._node: Final = node
         self._group: Final = group
         self._make: Final = make
+        self._later: Final = LaterProcesses(node, group)
         self._variables: Final = variables
         self._observer: Final = observer
         self._calls: Final = calls or TrackedCalls(group.group)
@@ -189,6 +191,7 @@ class RunActors:
                 self._tell(run_id, notices.StepsDue(run_id, ()))
         self._adopt(runs.keys() - before.runs.keys())
         self._candidate = ""  # the skipped entries may have parked runs
+        self._check_later_processes()
         self._variables.resync()
         self.waiters.wake_all()
         self._release_waiters(list(self._close_waiters))
@@ -232,6 +235,7 @@ class RunActors:
                     self._recheck_parked(notice.run_id)
                     self._observer(notice)
                 case notices.NodeAnnounced():
+                    self._check_later_processes()
                     self._check_candidacy()
                 case notices.OperationRefused():
                     self._tell(RunId(notice.run_id), notice)
@@ -285,6 +289,13 @@ class RunActors:
         for actor in self._actors.values():
             actor.keys_changed()
 
+    def _check_later_processes(self) -> None:
+        """Let the runs that have waited for a node with newer code try again if it is gone."""
+        if self._later.update():
+            for actor in self._actors.values():
+                actor.later_process_left()
+            self._candidate = ""  # so that ``_check_candidacy`` looks at the parked runs
+
     def needs_key(self, run_id: RunId) -> bool:
         """True if this node cannot follow the run because it cannot open a value."""
         actor = self._actors.get(run_id)
@@ -295,6 +306,7 @@ class RunActors:
         would wake the actors that wait for them.
         """
         self._check_space()
+        self._check_later_processes()
         self._check_candidacy()
         if self._young:
             self._sleeping.update(dict.fromkeys(self._young.take_expired()))
@@ -667,7 +679,7 @@ class RunActors:
     # -- supervision ------------------------------------------------------------------------------
 
     def _create_actor(self, run_id: RunId) -> RunActor:
-        actor = self._actors[run_id] = self._make(run_id)
+        actor = self._actors[run_id] = self._make(run_id, self._later)
         actor.after_turn = self._after_turn
         return actor
 

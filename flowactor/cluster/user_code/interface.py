@@ -136,12 +136,14 @@ class Diverged:
         needs_key: another key file may help.
         is_refusal: the code matches its history, and only its next activation was refused. Its
             steps in progress are therefore still wanted.
+        has_newer_field: the refusal holds only as long as another node has that field.
     """
 
     mismatch: str
     without_values: str = ""
     needs_key: bool = False
     is_refusal: bool = False
+    has_newer_field: bool = False
 
     @classmethod
     def unreadable(cls, error: UnsealError) -> "Diverged":
@@ -228,6 +230,8 @@ class CodeSource:
             values in their stored form.
         read_state: reads a page of a keyed actor's rows, starting at the given key.
         receivers: finds the signatures of the workflows and handlers that this run calls.
+        newer_field: returns one of the given fields that a node with newer code has (see
+            ``newer_fields``). None if this node will not execute the run.
     """
 
     definition: WorkflowDefinition
@@ -236,6 +240,7 @@ class CodeSource:
     sealer: Sealer
     read_state: Callable[[bytes], StatePage] | None = None
     receivers: Receivers | None = None
+    newer_field: Callable[[frozenset[int]], int | None] | None = None
 
 
 class RunCode(Protocol):

@@ -51,6 +51,7 @@ class RegisteredNodes(dict[NodeId, RegisteredNode]):
                 draining=draining == 1,
                 is_finishing=draining == _FINISHING,
                 signals={(name, version): rest[0] for name, version, *rest in stored if rest},
+                fields={(name, version): rest[1] for name, version, *rest in stored if rest},
             )
 
     def put(self, node: RegisteredNode) -> None:
@@ -84,8 +85,10 @@ class RegisteredNodes(dict[NodeId, RegisteredNode]):
 
 def _values(node: RegisteredNode) -> tuple[object, ...]:
     """The number of owned runs is not stored. It is counted again after a restart."""
-    # Since level 13, the names of a workflow's signals follow its type and its version.
-    with_signals = tuple((*code, names) for code, names in node.signals.items())
+    # Since level 13, a workflow's signals and fields follow its type and its version.
+    with_signals = tuple(
+        (*code, names, node.fields.get(code, ())) for code, names in node.signals.items()
+    )
     workflows = records.encode_plain(with_signals or node.workflows)
     draining = _FINISHING if node.is_finishing else int(node.draining)
     return (node.incarnation, int(node.alive), workflows, node.disk, draining)

@@ -269,6 +269,7 @@ class Ownership:
             owned=0 if previous is None else previous.owned,
             is_finishing=previous is not None and previous.is_finishing and not restarted,
             signals=dict(zip(operation.workflows, operation.signals, strict=False)),
+            fields=dict(zip(operation.workflows, operation.fields, strict=False)),
         )
         self._live.nodes.put(node)
         self._live.notices.append(NodeAnnounced(operation.node, operation.incarnation))

@@ -1,0 +1,161 @@
+"""During a rolling deploy, a node with an older class does not execute a run without a field."""
+
+import dataclasses
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+import flowactor as fa
+from flowactor.machine.notices import RunParked
+from tests.cluster.harness import cluster
+
+pytestmark = pytest.mark.long
+
+RUNS = 40
+CHARGES = []
+
+
+def release(*, has_field):
+    """Return the app and the definitions of one version of the code."""
+    fields = [("cents", int), *[("dry_run", bool, False)] * has_field]
+    Order = dataclasses.make_dataclass("Order", fields)  # noqa: N806
+    Order.__module__ = __name__
+
+    def order():
+        return Order(1, *[True] * has_field)
+
+    @fa.step(name="charge")
+    async def charge(order: Order, seconds: int) -> bool:
+        await trio.sleep(seconds)
+        CHARGES.append(getattr(order, "dry_run", False))
+        return CHARGES[-1]
+
+    @fa.workflow(name="pay")
+    async def pay(order: Order, seconds: int) -> bool:
+        return await charge(order, seconds)
+
+    @fa.workflow(name="pay_all")
+    async def pay_all() -> None:
+        await fa.gather(*(fa.execute_child(pay, order(), 0) for _ in range(RUNS)))
+
+    @fa.workflow(name="Cart")
+    class Cart:
+        order = None
+
+        async def run(self) -> bool:
+            await fa.wait_condition(lambda: self.order is not None)
+            return await charge(self.order, 0)
+
+        @fa.signal
+        def submit(self, order: Order) -> None:
+            self.order = order
+
+    @fa.actor(name="Till")
+    class Till:
+        @fa.update
+        async def pay(self, order: Order) -> bool:
+            return await charge(order, 0)
+
+        @fa.signal
+        async def pay_slowly(self, order: Order) -> None:
+            await charge(order, 5)
+
+    CHARGES.clear()
+    app = fa.App([pay, Cart, Till, *[pay_all] * has_field])
+    return SimpleNamespace(app=app, order=order, pay=pay, Cart=Cart, Till=Till)
+
+
+async def deploy(c, number, app):
+    await c.stop(number)
+    await c.start(number, app=app)
+    await c.settle()
+    await trio.sleep(2)
+
+
+async def test_children_keep_a_new_field(tmp_path, autojump_clock):
+    """A burst of children is spread over all nodes."""
+    async with cluster(tmp_path, release(has_field=False).app) as c:
+        await deploy(c, 1, release(has_field=True).app)
+        await c.client(1).execute("pay_all")
+    assert CHARGES == [True] * RUNS
+
+
+async def test_messages_keep_a_new_field(tmp_path, autojump_clock):
+    """The new node accepts them, but old nodes own the run and the actor."""
+    old, new = release(has_field=False), release(has_field=True)
+    async with cluster(tmp_path, old.app) as c:
+        cart = await c.client(2).start("Cart")
+        await c.client(2).get_actor(old.Till, "a").update(old.Till.pay, old.order())
+        await deploy(c, 1, new.app)
+        assert c.owner(cart) != 1
+        await c.client(1).get_handle(cart.id).signal(new.Cart.submit, new.order())
+        await cart.result()
+        await c.client(1).get_actor(new.Till, "a").update(new.Till.pay, new.order())
+    assert CHARGES == [False, True, True]
+
+
+async def test_a_crash_does_not_hand_a_new_field_to_old_code(tmp_path, autojump_clock):
+    """The run waits for the node that has the field."""
+    new = release(has_field=True)
+    async with cluster(tmp_path, release(has_field=False).app) as c:
+        await deploy(c, 1, new.app)
+        run = await c.client(1).start(new.pay, new.order(), 5)
+        await trio.sleep(1)
+        c.kill(1)
+        await c.dead(1)
+        await trio.sleep(30)
+        view = await c.client(2).get_handle(run.id).describe()
+        assert view.status is fa.RunStatus.PARKED
+        assert "has no field 'dry_run'" in view.reason
+        await c.start(1)
+        await c.client(2).get_handle(run.id).result()
+    assert CHARGES == [True]
+
+
+async def test_a_message_in_progress_keeps_a_new_field(tmp_path, autojump_clock):
+    """An actor's handler does not continue on an old node either."""
+    new = release(has_field=True)
+    async with cluster(tmp_path, release(has_field=False).app) as c:
+        await deploy(c, 1, new.app)
+        await c.client(1).get_actor(new.Till, "a").signal(new.Till.pay_slowly, new.order())
+        await trio.sleep(1)
+        await c.stop(1)
+        await trio.sleep(30)
+        await c.start(1)
+        await c.until(lambda: CHARGES)
+    assert CHARGES == [True]
+
+
+@pytest.mark.parametrize("is_removed", [True, False], ids=["removed", "rolled back"])
+async def test_a_run_continues_once_no_node_has_the_field(tmp_path, autojump_clock, is_removed):
+    """The field then counts as removed."""
+    old, new = release(has_field=False), release(has_field=True)
+    async with cluster(tmp_path, old.app, seconds=300) as c:
+        await deploy(c, 1, new.app)
+        run = await c.client(1).start(new.pay, new.order(), 5)
+        node = c.node(1).node_id
+        await c.stop(1)
+        await trio.sleep(30)
+        assert not CHARGES
+        if is_removed:
+            await c.client(2).cluster.remove(node)
+        else:
+            await c.start(1, app=old.app)
+        await c.client(2).get_handle(run.id).result()
+    assert CHARGES == [False]
+
+
+async def test_removing_a_field_needs_no_declaration(tmp_path, autojump_clock):
+    """The last old node keeps starting runs with the field, and none of them is parked."""
+    old, new = release(has_field=True), release(has_field=False)
+    async with cluster(tmp_path, old.app, seconds=200) as c:
+        runs = []
+        for number in (1, 2, 3):
+            runs += [await c.client(3).start(old.pay, old.order(), 1, delay=n) for n in range(20)]
+            await c.client(3).execute("pay_all")
+            await deploy(c, number, new.app)
+        for run in runs:
+            await c.client(1).get_handle(run.id).result()
+        assert not c.seen(RunParked)
+    assert len(CHARGES) == len(runs) + 3 * RUNS
