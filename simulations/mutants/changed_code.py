@@ -136,5 +136,7 @@ def keys_lose_their_type(original: Original, keys: Any, shapes: str) -> str:
     rule="newer_field_is_not_dropped",
     test="tests/features/values/test_newer_fields.py::test_children_keep_a_new_field",
 )
-def every_node_has_the_newest_code(original: Original, later: Any, *asked: Any) -> None:
+def every_node_has_the_newest_code(
+    original: Original, later: Any, workflow: Any, checksums: Any
+) -> None:
     """An old node charges for an order that was meant as a dry run."""

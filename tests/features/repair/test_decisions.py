@@ -130,7 +130,7 @@ async def test_matching_by_arguments_never_asks(node, autojump_clock):
     """Each later call takes the first equal result, also in a bulk operation."""
     async with node(APP) as client:
         run = await failed(client, "a", invoices, list("abc"), id="x")
-        with pytest.raises(fa.InvalidInput, match="the default, or 'arguments'"):
+        with pytest.raises(fa.InvalidInput, match="must be 'strict' or 'arguments'"):
             await run.fork(matching="order")
         assert await client.select().fork(matching="arguments") == 1
         numbers = await client.get_handle("x").result()
