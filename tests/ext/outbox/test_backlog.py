@@ -5,7 +5,7 @@ import sqlalchemy as sql
 from attrs import asdict
 
 import flowactor as fa
-from flowactor.ext import outbox
+from flowactor.ext import outbox, server_sessions
 from flowactor.ext.outbox import delivery, journal, keys, ordering, reading
 from flowactor.ext.outbox.candidates import Busy
 from flowactor.ext.outbox.tables import SMALL_BYTES, load
@@ -26,6 +26,8 @@ def work_of_reading(tables, connection):
         return len(instructions)
     if connection.dialect.name == "postgresql":
         execute("ANALYZE flowactor_starts")
+        for name in server_sessions._PLANNER_SETTINGS:  # as in each transaction of the relay
+            execute(f"SET LOCAL {name} = off")
         counters = "SELECT relname, seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables"
     else:
         execute("ANALYZE TABLE flowactor_starts")
