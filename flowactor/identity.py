@@ -23,6 +23,8 @@ whole.
 StepKey = tuple[tuple[int, ...], str, int]
 """(scope path, name, occurrence in that scope). It does not depend on how branches interleave."""
 TimerKey = StepKey
+CLEANUP_TIMER: Final = "cleanup deadline"
+"""The name of the timers that limit unshielded cleanup code."""
 
 
 UNIQUE_ID_PREFIX: Final = "flowactor."

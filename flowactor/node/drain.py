@@ -79,7 +79,7 @@ async def _wait_long(node: Assembly, wait: HandoverWait, on_wait: Callable[[floa
     try:
         with trio.move_on_after(wait.long_seconds):
             async with trio.open_nursery() as nursery:
-                node.announce_drain(nursery, spares_housekeeping=True)
+                node.announce_drain(nursery, wait.long_seconds, spares_housekeeping=True)
                 nursery.start_soon(_hand_over_others, node, wait.step_seconds)
                 while is_busy():  # noqa: ASYNC110  # it depends on other processes
                     await trio.sleep(LOOK_SECONDS)

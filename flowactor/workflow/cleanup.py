@@ -23,6 +23,7 @@ from contextlib import ExitStack
 from types import TracebackType
 from typing import Final
 
+from flowactor.identity import CLEANUP_TIMER
 from flowactor.levels import CLEANUP_RUNS
 from flowactor.limits import CLEANUP_SECONDS
 from flowactor.machine.commands import ScheduleStep
@@ -47,6 +48,8 @@ _MICROSECOND_NS: Final = 1000
 class _TimeLimit(CancelScope):
     """The scope of an unshielded cleanup call. It is cancelled at the end of its period."""
 
+    _timer_name = CLEANUP_TIMER
+
     def __init__(self, scheduler: Scheduler, period: Period) -> None:
         super().__init__(deadline=from_ns(period.begin_call(scheduler.now_ns)))
         self._scheduler: Final = scheduler
@@ -64,7 +67,7 @@ class _TimeLimit(CancelScope):
             super()._expire()
         else:
             self._due_ns = due_ns
-            self._timer = self._scheduler.arm_timer("deadline", due_ns, self._expire, self._task)
+            self._timer = self._scheduler.arm_timer(CLEANUP_TIMER, due_ns, self._expire, self._task)
 
 
 class CleanupCall:

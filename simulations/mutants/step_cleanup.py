@@ -15,6 +15,7 @@ from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
 from simulations.scenarios import (
+    a_compensation_meets_a_drain,
     a_signal_meets_a_timeout,
     cleanup_meets_a_drain,
     cleanup_meets_an_outage,
@@ -38,6 +39,7 @@ def _draw(seed: int) -> Scenario:
 STEP_CLEANUP: Final = Workload(_draw)
 OUTAGE: Final = scripted(cleanup_meets_an_outage.STORY)
 DRAIN: Final = scripted(cleanup_meets_a_drain.STORY)
+WAITING_STEP: Final = scripted(a_compensation_meets_a_drain.STORY)
 LATE_SIGNAL: Final = scripted(a_signal_meets_a_timeout.STORY)
 
 
@@ -86,6 +88,12 @@ def outage_uses_up_the_cleanup(original: Original, live: Any, run: Any, timing_o
 @mutant(run_timeouts._is_held_back, rule="timeout_allows_cleanup", workload=DRAIN)
 def drain_uses_up_the_cleanup(original: Original, live: Any, run: Any, event: Any) -> bool:
     """A run is closed although its draining owner has not let it clean up."""
+    return False
+
+
+@mutant(run_timeouts._has_steps_in_drain, rule="timeout_allows_cleanup", workload=WAITING_STEP)
+def drain_uses_up_a_compensation(original: Original, live: Any, run: Any) -> bool:
+    """A run is closed although its compensation is waiting for the restart of its owner."""
     return False
 
 

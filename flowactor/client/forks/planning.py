@@ -67,7 +67,15 @@ from flowactor.client.forks.old_compensations import OldCompensations
 from flowactor.codec.records import encode
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import AlreadyExists, InvalidInput, NotFound
-from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, TimerKey, describe_key
+from flowactor.identity import (
+    ACTOR_VERSION,
+    CLEANUP_TIMER,
+    NodeId,
+    RunId,
+    StepKey,
+    TimerKey,
+    describe_key,
+)
 from flowactor.levels import FAITHFUL_FORKS, RUN_CONTEXTS
 from flowactor.limits import FORK_BYTES_MAX
 from flowactor.machine import commands, events
@@ -913,7 +921,7 @@ class _Waits:
                     self._steps.add(command.step)
                 case commands.CancelStep():
                     self._steps.discard(command.step)
-                case commands.ArmTimer(timer=(_, "deadline", _)):
+                case commands.ArmTimer(timer=(_, name, _)) if name in ("deadline", CLEANUP_TIMER):
                     self.deadlines[command.timer] = command.due_ns - activated.now_ns
                 case commands.CancelTimer():
                     self.deadlines.pop(command.timer, None)

@@ -5,7 +5,7 @@ its code ends, whatever the outcome is, or else at the second deadline. A run th
 clean up, or whose code cannot run, closes at once. So does a run that began below level 13.
 
 If the second deadline is noticed late, the cluster was down, and the run gets its time again. The
-same holds if its owner has left its events waiting, as the only node does while it drains.
+same holds if its owner has left its events or steps waiting, as the only node does while it drains.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -36,7 +36,7 @@ class TimingOut:
 
     Attributes:
         renewals: how often it has got its time again.
-        was_held: its events were waiting at the latest deadline, so it has had less time.
+        was_held: its owner was holding it up at the latest deadline, so it has had less time.
     """
 
     reason: str
@@ -77,13 +77,21 @@ def close_if_timed_out(live: "LiveState", run: RunState) -> bool:
 
 def _reach_second_deadline(live: "LiveState", run: RunState, timing_out: TimingOut) -> None:
     is_late = live.clock_ns - run.deadline_ns > CLEANUP_OUTAGE_SECONDS * NANOSECONDS
-    is_held = bool(run.owner) and any(_is_held_back(live, run, each) for each in run.inbox.values())
+    is_held = bool(run.owner) and (
+        _has_steps_in_drain(live, run)
+        or any(_is_held_back(live, run, each) for each in run.inbox.values())
+    )
     has_lost_time = is_late or is_held or timing_out.was_held
     if has_lost_time and timing_out.renewals < CLEANUP_RENEWALS_MAX and _can_clean_up(live, run):
         _allow_cleanup(live, run, TimingOut(timing_out.reason, timing_out.renewals + 1, is_held))
     else:
         reason = f"{timing_out.reason}, and its cleanup did not finish in time"
         live.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
+
+
+def _has_steps_in_drain(live: "LiveState", run: RunState) -> bool:
+    """True if the run has pending steps, and its owner is stopping and begins no attempts."""
+    return bool(run.steps) and live.nodes[run.owner].is_finishing
 
 
 def _is_held_back(live: "LiveState", run: RunState, event: RunEvent) -> bool:

@@ -307,6 +307,47 @@ async def test_a_drain_does_not_use_up_the_time_for_cleanup(tmp_path, autojump_c
         assert (ended.status.value, effects()) == ("timed_out", ["withdraw", "refund", "release"])
 
 
+@fa.step
+async def release_later() -> None:
+    if fa.step_info().attempt == 1:
+        raise fa.RetryAfter(10)
+    OUTSIDE.bump("release")
+
+
+@fa.workflow
+async def hold(style: str) -> None:
+    if style == "saga":
+        async with fa.saga() as saga:
+            saga.on_failure(release_later)
+            await fa.sleep_forever()
+    try:
+        await fa.sleep_forever()
+    finally:
+        await release_later()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("drain", [None, 600])
+@pytest.mark.parametrize(("style", "timeout"), [("finally", None), ("finally", 2), ("saga", 2)])
+async def test_a_cleanup_step_that_waits_during_a_drain_still_runs(
+    tmp_path, autojump_clock, style, timeout, drain
+):
+    """The step was called before the drain, and its next attempt needs the restarted node."""
+    async with cluster(tmp_path, fa.App([hold, export]), 1) as c:
+        await c.stop()
+        c.members[1].drain = drain
+        await c.start()
+        await c.client(1).start(export.run)
+        run = await c.client(1).start(hold, style, id="seat", timeout=timeout)
+        await trio.sleep(3)
+        await run.cancel()
+        await trio.sleep(1)
+        await c.stop()
+        await c.start()
+        await c.client(1).get_handle("seat").wait()
+        assert effects() == ["release"]
+
+
 @fa.workflow
 class Basket:
     def __init__(self) -> None:
