@@ -24,6 +24,7 @@ from flowactor.errors import FlowactorError
 from flowactor.ports import Entropy
 from flowactor.protocol.calls import CheckCall
 from flowactor.protocol.requests import Answer, Mutation, Read
+from flowactor.workflow.guards.outside_effects import refuse_in_workflow
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -62,8 +63,10 @@ class BlockingSender:
         **options: P.kwargs,
     ) -> T:
         """See ``RequestSender``."""
-        if self.on_change is not None and any(isinstance(each, _CHANGES) for each in args):
-            self.on_change()
+        if any(isinstance(each, _CHANGES) for each in args):
+            refuse_in_workflow()
+            if self.on_change is not None:
+                self.on_change()
         return self._sender().run_blocking(function, *args, **options)
 
     def read(self, body: Read, *, wait_seconds: float = 0.0) -> Answer:

@@ -44,7 +44,7 @@ from flowactor.ext.django.starts import enqueue_row
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.django.task_signals import signals_named
 from flowactor.ext.outbox.tables import load
-from flowactor.extending import is_sealed, members_of
+from flowactor.extending import is_sealed, members_of, refuse_in_workflow
 from flowactor.tasks.adapters import JOB_INPUT, NOT_ENQUEUED, TASK_TYPE, Job, ReturnValue
 
 P = ParamSpec("P")
@@ -94,6 +94,13 @@ class Backend(BaseTaskBackend):
         for signal in signals_named("task_enqueued"):
             signal.send(type(self), task_result=result)
         return cast("TaskResult[P, R]", result)
+
+    async def aenqueue(
+        self, task: "Task[P, R]", args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> "TaskResult[P, R]":
+        """Like ``enqueue``, for async views, steps and tasks."""
+        refuse_in_workflow()
+        return await super().aenqueue(task, args, kwargs)
 
     def get_result(self, result_id: str) -> "TaskResult[..., Any]":
         """Look up a task. Its row leaves the outbox only after its run exists, so the outbox has to

@@ -28,6 +28,7 @@ import flowactor as fa
 from flowactor.ext import outbox
 from flowactor.ext.django import clients, conf, destination, routing, under_test
 from flowactor.ext.outbox import direct_starts, keys, reading
+from flowactor.extending import refuse_in_workflow
 
 _LOCK_WAIT_MS: Final = 50
 """How long ``enqueue`` waits for the write lock of SQLite before it starts its task directly."""
@@ -81,6 +82,7 @@ async def astart(
     if_closed: outbox.IfClosed | None = None,
 ) -> None:
     """Like ``start``, for async views and steps."""
+    refuse_in_workflow()
     await sync_to_async(start)(
         call, id=id, delay=delay, using=using, if_running=if_running, if_closed=if_closed
     )
@@ -110,6 +112,7 @@ def send(message: fa.Message, *, using: str | None = None) -> None:
 
 async def asend(message: fa.Message, *, using: str | None = None) -> None:
     """Like ``send``, for async views and steps."""
+    refuse_in_workflow()
     await sync_to_async(send)(message, using=using)
 
 

@@ -16,7 +16,13 @@ import flowactor as fa
 from flowactor.ext import system
 from flowactor.ext.outbox.keys import new_key
 from flowactor.ext.outbox.tables import Table
-from flowactor.extending import RunView, delay_until, repeatable, repeatable_run_id
+from flowactor.extending import (
+    RunView,
+    delay_until,
+    refuse_in_workflow,
+    repeatable,
+    repeatable_run_id,
+)
 
 ID_BYTES_MAX: Final = 1024
 """The cluster's limit. It is checked before the commit, while the caller can still react."""
@@ -70,7 +76,9 @@ class Start:
 
         Raises:
             InvalidInput: the cluster could never accept the start.
+            WorkflowMisuse: the caller is workflow code.
         """
+        refuse_in_workflow()
         if not isinstance(call, fa.Call):
             raise fa.InvalidInput(f"start got {call!r:.80}: pass fa.call(workflow, arguments)")
         if workflow_id is None:
@@ -191,7 +199,9 @@ class Message:
 
         Raises:
             InvalidInput: it is not a message.
+            WorkflowMisuse: the caller is workflow code.
         """
+        refuse_in_workflow()
         if not isinstance(message, fa.Message):
             raise fa.InvalidInput(
                 f"send got {message!r:.80}: pass a message, such as fa.Message.signal(id, signal)"
