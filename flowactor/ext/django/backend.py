@@ -100,7 +100,7 @@ class Backend(BaseTaskBackend):
     ) -> "TaskResult[P, R]":
         """Like ``enqueue``, for async views, steps and tasks."""
         refuse_in_workflow()
-        return await super().aenqueue(task, args, kwargs)
+        return await super().aenqueue(task, list(args), dict(kwargs))
 
     def get_result(self, result_id: str) -> "TaskResult[..., Any]":
         """Look up a task. Its row leaves the outbox only after its run exists, so the outbox has to
