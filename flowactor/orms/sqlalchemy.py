@@ -2,8 +2,8 @@
 
 A node may start a thousand steps at once, and often shares its engine with a web server. So steps
 leave a part of the pool to the rest of the program. A step that finds their share used up waits
-here, before it asks the pool. Unlike the pool, this has no timeout that would fail the attempt, and
-the clock of the step's own timeout stands still.
+here, before it asks the pool. Unlike the pool, this has no timeout while the steps make progress,
+and the clock of the step's own timeout stands still.
 
 The rules follow those for Django (``orms.django.budget``). Steps of different names take
 turns. A step that holds a connection and needs another goes first, and one such step at a time may
@@ -15,6 +15,11 @@ and whose name no holder has, may exceed the share too, unless it would take the
 The holders may also be waiting for a lock of a step that has had a connection, and needs one again,
 as after a commit. So such steps exceed the share once no connection is being returned. They take
 the last connection only if the pool has no other beyond the share.
+
+These rules can guess wrong, and slow steps look exactly like deadlocked ones. So if the share stays
+full, the waiting steps get what they would get from the pool alone, only later. If it has room for
+them all, they are admitted. Otherwise those that will be retried get the pool's ``TimeoutError``,
+which makes them release their locks. The others keep waiting, because the error would be final.
 
 SQLAlchemy has no event before a checkout, so ``Engine.raw_connection`` is wrapped. Nothing here
 imports SQLAlchemy.
@@ -51,6 +56,8 @@ _STALLED_SECONDS: Final = 1.0
 """If no connection is returned for this long, one step that has had one may exceed the share."""
 _STARVED_SECONDS: Final = 10.0
 """A step that has waited this long may be what the holders of the connections are waiting for."""
+_STUCK_SECONDS: Final = 60.0
+"""Once the share has been full for this long, steps may take the pool's last connection."""
 _POLL_SECONDS: Final = 0.5
 _POLLS_PER_SECOND_MAX: Final = 200
 """For all waiting steps together, since each poll takes the GIL."""
@@ -89,6 +96,12 @@ class _Claim:
         """The name of the step or task. All tasks share one step."""
         return self.job.info.task or self.job.info.step[1]
 
+    @property
+    def is_retried(self) -> bool:
+        """True if another attempt follows an error. For a task, that is not known here."""
+        info = self.job.info
+        return not (info.is_last_attempt or info.is_at_most_once or info.task)
+
 
 class _Share:
     """The connections that steps hold from one pool.
@@ -97,13 +110,15 @@ class _Share:
         size: how many they may hold.
         reserve: how many more the pool has.
         returned_at: when a step last returned one.
+        full_since: when it last had room.
+        crowded_at: when the whole pool was last too small for the holders and the waiting claims.
         lines: the waiting claims, by the name of their step or ``_FURTHER``. None is empty.
     """
 
     def __init__(self, size: int, reserve: int) -> None:
         self.size: Final = size
         self.reserve: Final = reserve
-        self.returned_at = -math.inf
+        self.returned_at = self.full_since = self.crowded_at = -math.inf
         self.holders: Final[set[_Claim]] = set()
         self.lines: Final[dict[str, deque[_Claim]]] = {}
         self._served: Final = WeakSet[ConnectionUser]()
@@ -174,6 +189,8 @@ class _Share:
             return
         # A connection that has outlived its attempt counts as the program's own.
         self.holders.difference_update([each for each in self.holders if each.job.has_outcome])
+        if len(self.holders) < self.size:
+            self.full_since = monotonic()
         for claim in list(self.lines.get(_FURTHER, ())):
             has_room = len(self.holders) < self.size
             if has_room or all(each.job is claim.job for each in self.holders if each.is_extra):
@@ -189,6 +206,24 @@ class _Share:
         self._admit_stalled()
         if self.reserve > 1 and len(self.holders) == self.size:
             self._admit_starved()
+        self._admit_all()
+
+    def _admit_all(self) -> None:
+        spare = self.size + self.reserve - len(self.holders) - sum(map(len, self.lines.values()))
+        if spare < 0:
+            self.crowded_at = monotonic()
+            return
+        due = monotonic() - (_STARVED_SECONDS if spare else _STUCK_SECONDS)
+        if max(self.full_since, self.crowded_at) < due:
+            for claim in [each for line in self.lines.values() for each in line]:
+                if claim.since < due:
+                    self._leave_line(claim)
+                    self._grant(claim, is_extra=True)
+
+    def is_hopeless(self, claim: _Claim) -> bool:
+        """True if the claim has waited long in vain, while the whole pool was too small."""
+        since = max(claim.since, self.full_since)
+        return self.crowded_at > since and monotonic() - since > _STUCK_SECONDS
 
     def _admit_stalled(self) -> None:
         extra = len(self.holders) - self.size
@@ -303,6 +338,7 @@ def _wait(engine: Any, share: _Share, claim: _Claim) -> None:
 
     Raises:
         Cancelled: the attempt has ended meanwhile.
+        sqlalchemy.exc.TimeoutError: the steps may be deadlocked, and this one will be retried.
     """
     patience = math.inf
     if engine.dialect.is_async and is_in_asyncio():
@@ -323,6 +359,12 @@ def _wait(engine: Any, share: _Share, claim: _Claim) -> None:
             claim.job.set_waiting(True)
             if monotonic() - max(claim.since, share.returned_at) > patience:
                 share.admit_now(claim)
+            elif claim.is_retried and share.is_hopeless(claim):
+                raise sys.modules["sqlalchemy.exc"].TimeoutError(
+                    f"the {share.size} connections that steps may take from this pool have been in"
+                    f" use for {_STUCK_SECONDS:g} s, and their steps may be waiting for this one."
+                    " Raise pool_size, or do not hold a connection during long waits"
+                )
             elif not sleep(share.poll_seconds()):
                 share.poll()
     finally:

@@ -84,6 +84,25 @@ def nested_under_lock() -> None:
 
 
 @fa.step(retry=ONCE)
+def hold_until_all_have_one(count: int) -> None:
+    with ENGINES[0].connect():
+        HOLDING.append(None)
+        until(lambda: len(HOLDING) == count)
+
+
+@fa.step(retry=fa.RetryPolicy(initial_interval=0.01))
+def lock_and_connect(locks_first: bool) -> None:
+    if not locks_first:
+        with ENGINES[0].connect():
+            HOLDING.append(None)
+            with LOCK:
+                return
+    with LOCK:
+        MAY_END.wait(120)
+        ENGINES[0].connect().close()
+
+
+@fa.step(retry=ONCE)
 def copy_from(source: int) -> None:
     with ENGINES[source].connect():
         HOLDING.append(None)
@@ -215,6 +234,43 @@ def test_the_step_beyond_the_share_may_wait_for_a_lock(tmp_path, monkeypatch):
             each.result(60)
 
 
+@pytest.mark.parametrize("others", [12, 14, 20])
+def test_the_step_with_a_lock_may_never_have_connected(tmp_path, monkeypatch, others):
+    """All holders wait for its lock. If even the whole pool is too small, a retry resolves that."""
+    monkeypatch.setattr(engine_share, "_STARVED_SECONDS", 0.1)
+    monkeypatch.setattr(engine_share, "_STUCK_SECONDS", 0.3)
+    engine = sql.create_engine(f"sqlite:///{tmp_path}/shop.db", pool_timeout=0.2)
+    with node_with(engine, tmp_path, lock_and_connect) as client:
+        runs = [client.start(lock_and_connect.run, True)]
+        until(LOCK.locked)
+        runs += [client.start(lock_and_connect.run, False) for _ in range(others)]
+        until(lambda: len(HOLDING) >= 12)
+        MAY_END.set()
+        assert [each.result(30) for each in runs] == [None] * len(runs)
+
+
+def test_steps_that_need_the_whole_pool_get_it(tmp_path, monkeypatch):
+    """None of them returns its connection before the last one has connected."""
+    monkeypatch.setattr(engine_share, "_STARVED_SECONDS", 0.1)
+    monkeypatch.setattr(engine_share, "_STUCK_SECONDS", 0.3)
+    engine = sql.create_engine(f"sqlite:///{tmp_path}/shop.db")
+    with node_with(engine, tmp_path, hold_until_all_have_one) as client:
+        runs = [client.start(hold_until_all_have_one.run, 15) for _ in range(15)]
+        assert [each.result(30) for each in runs] == [None] * 15
+
+
+def test_a_step_without_a_retry_outwaits_slow_steps(engine, tmp_path, monkeypatch):
+    """A backlog that the whole pool could not serve leaves the reserve to the site."""
+    with node_with(engine, tmp_path) as client:
+        runs = [client.start(hold.run) for _ in range(8)]
+        until(lambda: len(engine_waits()) == 4)
+        monkeypatch.setattr(engine_share, "_STUCK_SECONDS", 0.1)
+        until(lambda: min(engine_waits()) > 1.2)
+        engine.connect().close()
+        MAY_END.set()
+        assert [each.result(60) for each in runs] == [None] * 8
+
+
 def test_a_slow_task_does_not_block_other_tasks_forever(tmp_path, monkeypatch):
     """All tasks are calls of one step, but each counts by its own name."""
     monkeypatch.setattr(engine_share, "_STARVED_SECONDS", 0.1)
@@ -235,17 +291,17 @@ def test_a_slow_task_does_not_block_other_tasks_forever(tmp_path, monkeypatch):
 
 
 def test_slow_steps_do_not_block_other_steps_forever(tmp_path, monkeypatch):
-    """They may be waiting for those very steps. More calls of the slow step get no extra room."""
-    monkeypatch.setattr(engine_share, "_STARVED_SECONDS", 0.1)
+    """They may be waiting for those very steps. A backlog of the slow step gets no extra room."""
     engine = sql.create_engine(f"sqlite:///{tmp_path}/shop.db")
     with node_with(engine, tmp_path) as client:
-        runs = [client.start(hold.run) for _ in range(14)]
-        until(lambda: len(engine_waits()) == 2 and len(HOLDING) == 12)
+        runs = [client.start(hold.run) for _ in range(16)]
+        until(lambda: len(engine_waits()) == 4 and len(HOLDING) == 12)
+        monkeypatch.setattr(engine_share, "_STARVED_SECONDS", 0.1)
         for each in [client.start(execute.run, "SELECT 1") for _ in range(3)]:
             each.result(20)
         assert len(HOLDING) == 12
         MAY_END.set()
-        assert [each.result(60) for each in runs] == [None] * 14
+        assert [each.result(60) for each in runs] == [None] * 16
 
 
 def test_a_waiting_step_does_not_keep_the_thread_that_returns_connections(
