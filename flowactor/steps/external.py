@@ -310,6 +310,7 @@ class _Task:
         job = self.job
         try:
             function, hooks = self.code or job.load()
+            hooks = job.load_declaration(hooks)
         except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
             return encode_failure(error, level=job.info.level)
         step_name = job.info.step[1]

@@ -3,6 +3,9 @@
 All tasks share one step, so importing the step's function does not import the task. Only an
 integration knows what else to import. Its hook in ``App(around=)`` has the method ``_LOAD`` for
 that, which takes the path of a task or an empty string.
+
+A task's path names the module of its function. Another module may have declared it, as with
+``app.task(pictures.resize)``, so a node tells its other processes which module that was.
 """
 
 import decimal
@@ -19,12 +22,16 @@ from typing import Final
 
 from flowactor._support.import_decimals import noting_decimals
 from flowactor.concurrency.bridge.green_threads import without_gevent_patches
+from flowactor.errors import NonRetryableError
 from flowactor.workflow import Hook, StepInfo
 from flowactor.workflow.namesakes import importable_name
 
 _LOAD: Final = "__flowactor_load__"
 _DECLARES: Final = "__flowactor_declares__"
 """True for a hook whose project may add tasks, queues and schedules to the app when it loads."""
+
+DECLARED_IN: Final[dict[str, str]] = {}
+"""For the path of each ``@app.task`` in this process, the module whose import has declared it."""
 
 _IMPORTED: Final[set[str]] = set()
 """Unlike ``sys.modules``, this lacks the modules that another thread is still importing."""
@@ -105,9 +112,38 @@ def _is_importing() -> bool:
     """True below the top level of a module that the project could import. Code that was passed to
     ``exec``, such as the main loop of a pytest-xdist worker, does not count.
     """
+    return importing_module() != "__main__"
+
+
+def importing_module() -> str:
+    """The innermost module that this thread is importing, or else ``"__main__"``."""
     stack = (frame for frame, _ in walk_stack(currentframe()))
-    names = {each.f_globals.get("__name__") for each in stack if each.f_code.co_name == "<module>"}
-    return any(name in sys.modules for name in names - {"__main__"})
+    names = (each.f_globals.get("__name__") for each in stack if each.f_code.co_name == "<module>")
+    return next((name for name in names if name in sys.modules and name != "__main__"), "__main__")
+
+
+def import_declaration(path: str, module: str) -> None:
+    """In a node's other process, import the ``module`` that has declared a task, unless importing
+    its function was enough. Raises whatever that module raises.
+
+    Raises:
+        NonRetryableError: no import has declared the task in the node either.
+    """
+    if not module or path in DECLARED_IN:
+        return
+    try:
+        variables = vars(import_module_of(path))
+    except LookupError:
+        return  # the task waits for a deploy
+    if path in DECLARED_IN or path.rpartition(".")[2] not in variables:
+        return
+    if module == "__main__":
+        raise NonRetryableError(
+            f"the task {path} runs in another process, where no import declares it. Call app.task"
+            " at the top level of a module, and not in a function or below"
+            ' `if __name__ == "__main__"`'
+        )
+    import_module(module)
 
 
 def task_module(info: StepInfo) -> str:

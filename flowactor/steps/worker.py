@@ -37,7 +37,7 @@ from flowactor._support.lazy_classes import frozen
 from flowactor.codec.truncation import shortened
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.concurrency.trio_runs import run_trio
-from flowactor.errors import ConfigurationError, Unavailable, WorkflowMisuse
+from flowactor.errors import ConfigurationError, NonRetryableError, Unavailable, WorkflowMisuse
 from flowactor.limits import BRIEF_FAILURE_BYTES_MAX
 from flowactor.machine.failures import Failure
 from flowactor.orms.attempts import (
@@ -58,6 +58,8 @@ from flowactor.steps.processes.tickets import received_jobs
 from flowactor.steps.shared_loop import SHARED_LOOP, LoopOfProcess
 from flowactor.steps.signal_reach import children_of
 from flowactor.steps.task_modules import (
+    DECLARED_IN,
+    import_declaration,
     import_task,
     load_project_in_own_process,
     needs_import,
@@ -136,6 +138,7 @@ class WorkerJob:
         hooks: the result of ``pickled_hooks``.
         shares_task_module: the sender has imported the module of the task too.
         decimals: the settings of the sender's decimal context.
+        declared_in: the module that has declared the task in the sender, if this is a task.
         only_loads: the worker must import the code, but not call it.
     """
 
@@ -150,6 +153,7 @@ class WorkerJob:
     hooks: bytes
     shares_task_module: bool
     decimals: str
+    declared_in: str = ""
     only_loads: bool = False
 
     @classmethod
@@ -170,6 +174,7 @@ class WorkerJob:
             pickled_hooks(call),
             task_module(info) in sys.modules,
             current_settings(),
+            DECLARED_IN.get(info.task, ""),
         )
 
     def load(self) -> tuple[Callable[..., Any], tuple[Hook, ...]]:
@@ -178,6 +183,16 @@ class WorkerJob:
         hooks = pickle.loads(self.hooks)  # noqa: S301  # from the node
         import_module(self.module)
         return _found(self.module, self.name), hooks
+
+    def load_declaration(self, hooks: tuple[Hook, ...]) -> tuple[Hook, ...]:
+        """Import the module that declares the task. Returns the hooks, or else a hook that fails
+        the attempt with an explanation.
+        """
+        try:
+            import_declaration(self.info.task, self.declared_in)
+        except NonRetryableError as error:
+            return (partial(_refuse, str(error), kind=NonRetryableError),)
+        return hooks
 
 
 def pickled_hooks(call: StepCall) -> bytes:
@@ -194,8 +209,8 @@ def pickled_hooks(call: StepCall) -> bytes:
         return pickle.dumps((partial(_refuse, text),))
 
 
-def _refuse(text: str, _call: object) -> NoReturn:
-    raise ConfigurationError(text)
+def _refuse(text: str, _call: object, kind: type[Exception] = ConfigurationError) -> NoReturn:
+    raise kind(text)
 
 
 def preparation() -> dict[str, Any]:
@@ -410,6 +425,9 @@ def _load(
                 descendants.importing(),
             ):
                 import_task(job.info, hooks)
+        if job.declared_in and job.info.task not in DECLARED_IN:
+            with logs.importing(), descendants.importing():
+                hooks = job.load_declaration(hooks)
     return function, hooks
 
 

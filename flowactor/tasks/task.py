@@ -12,6 +12,7 @@ import attrs
 from flowactor.client.connection.system import wall_time
 from flowactor.client.handle import WorkflowHandle
 from flowactor.errors import InvalidInput, UnknownWorkflowType, WorkflowMisuse
+from flowactor.steps.task_modules import DECLARED_IN, importing_module
 from flowactor.sync.handle import WorkflowHandle as BlockingHandle
 from flowactor.tasks.arguments import TaskArguments
 from flowactor.tasks.hosting import must_not_repeat
@@ -74,6 +75,7 @@ class Task(DeclaredTask, Generic[P, R]):
         self._retention = retention or (None if app.keep else RETENTION)
         self._choices = _Choices(options.queue or DEFAULT_QUEUE, priority)
         DECLARED[name] = self
+        DECLARED_IN[name] = importing_module()
 
     def using(
         self,

@@ -9,6 +9,7 @@ from decimal import Decimal
 from typing import Any
 
 import flowactor as fa
+from tests.tasks import pictures
 
 QUICK = fa.RetryPolicy(initial_interval=0.01, maximum_attempts=3)
 EVENTS: list[Any] = []
@@ -105,6 +106,7 @@ def resize(width: int) -> int:
 
 
 resize_later = app.task(process=True)(resize)
+crop_later = app.task(process=True)(pictures.crop)
 
 
 @app.task(process=True)

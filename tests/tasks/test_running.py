@@ -10,7 +10,7 @@ import pytest
 
 import flowactor as fa
 from flowactor.client.views.json_shapes import payload
-from tests.tasks import shop
+from tests.tasks import pictures, shop
 from tests.tasks.conftest import running
 from tests.tasks.shop import EVENTS, Line
 from tests.waiting import until
@@ -91,6 +91,21 @@ def test_a_worker_runs_the_tasks_with_its_label(node):
 def test_a_child_process_finds_a_task_under_another_name(node):
     """The task's path names the plain function."""
     assert shop.resize_later.enqueue(8).result(100) == 4
+
+
+@pytest.mark.long
+def test_a_child_process_imports_the_module_that_declares_its_task(node):
+    """The module of the function knows nothing about the app."""
+    assert shop.crop_later.enqueue(8).result(30) == 7
+
+
+@pytest.mark.long
+def test_a_task_fails_if_no_import_declares_it_in_its_process(tmp_path):
+    """It would otherwise wait for code that never comes."""
+    app = fa.App()
+    flip = app.task(process=True)(pictures.flip)
+    with running(app, tmp_path), pytest.raises(fa.WorkflowFailed, match="top level of a module"):
+        flip.enqueue().result(30)
 
 
 def test_a_child_process_imports_its_task(node):
