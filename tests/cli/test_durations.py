@@ -57,9 +57,11 @@ def test_earlier_spellings_keep_their_meaning():
         assert read("10m", timedelta | str) == "10m"
 
 
-@pytest.mark.parametrize("text", ["1M", "10ms", "1,5h", "m", "", "\u0663s", "99999999999999w"])
+@pytest.mark.parametrize(
+    "text", ["1M", "10ms", "1,5h", "m", "", "\u0663s", "99999999999999w", "2030-01-09T10:00:00Z"]
+)
 def test_errors_show_how_to_write_a_duration(text):
-    """Nothing is guessed."""
+    """Nothing is guessed, and a time is not a duration."""
     with pytest.raises(click.BadParameter, match="10m"):
         Seconds().convert(text, None, None)
     for read in (delay_of, lambda x: from_http(x, timedelta)):
