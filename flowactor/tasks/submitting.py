@@ -7,6 +7,7 @@ to the outbox only if a remote cluster cannot take it.
 the row needs a connection of its own, which would wait for the caller's lock in SQLite.
 """
 
+import asyncio
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -14,6 +15,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final, Protocol
 
+import sniffio
 from attrs import frozen
 
 from flowactor._support.conversions import delay_until
@@ -129,7 +131,8 @@ async def _astore(submission: Submission) -> WorkflowHandle[Any]:
         await astart_in_session(submission.app.steps, session, call, id=task_id, delay=delay)
         return _waiting_sender(submission).handle(task_id, call.result_type)
     cluster = find_cluster(submission.app, submission.task.name)
-    if start_or_keep := _with_fallback(submission, cluster):
+    loop = asyncio.get_running_loop() if sniffio.current_async_library() == "asyncio" else None
+    if start_or_keep := _with_fallback(submission, cluster, loop):
         return _waiting_sender(submission).handle(await in_thread(start_or_keep), call.result_type)
     with _explained(submission, cluster):
         client = await async_client(cluster)
@@ -166,9 +169,13 @@ def _is_replaced(client: Client, error: Refused) -> bool:
     return client._sender.is_refused and not error.outcome_unknown  # noqa: SLF001  # its own part
 
 
-def _with_fallback(submission: Submission, cluster: Client | Contact) -> Callable[[], str] | None:
+def _with_fallback(
+    submission: Submission, cluster: Client | Contact, loop: asyncio.AbstractEventLoop | None = None
+) -> Callable[[], str] | None:
     """Return a function that starts the task, or else keeps it in the app's outbox, and returns its
     id. A test has no such fallback, because the app's own engine may lead to the real database.
+
+    ``loop`` is the event loop that waits for the function, in which the engine may have to connect.
     """
     if not isinstance(cluster, Contact) or is_test_runner():
         return None
@@ -177,9 +184,8 @@ def _with_fallback(submission: Submission, cluster: Client | Contact) -> Callabl
 
     def start_or_keep() -> str:
         task_id, connect = _ENTROPY.token_hex(16), partial(shared_connection, cluster)
-        fallback(
-            submission.call, cluster.addresses, connect, id=task_id, delay=submission.not_before
-        )
+        call, delay = submission.call, submission.not_before
+        fallback(call, cluster.addresses, connect, id=task_id, delay=delay, loop=loop)
         return task_id
 
     return start_or_keep

@@ -118,7 +118,7 @@ class Database:
     ) -> None:
         """For ``enqueue`` without a session."""
         row = outbox.Start.of(call, options["id"], options["delay"])
-        fallback.start_or_keep(self._source, row, addresses, connect)
+        fallback.start_or_keep(self._source, row, addresses, connect, options["loop"])
 
     _call_after_commit = staticmethod(after_commit.call_after_commit)
 

@@ -7,11 +7,13 @@ import asyncio
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from contextvars import Context
 from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 import sqlalchemy as sql
+from sqlalchemy.util.concurrency import in_greenlet
 
 import flowactor as fa
 from flowactor._support.silent_sockets import DriverSocket
@@ -147,12 +149,24 @@ def on_new_connection(
     engine: sql.Engine,
     function: Callable[[sql.Connection], Any],
     around: Callable[[], AbstractContextManager[None]] = nullcontext,
+    apps_loop: asyncio.AbstractEventLoop | None = None,
 ) -> Any:
     """Use a connection with the engine's listeners, but from outside its pool. The pool may be
     exhausted, and its connections may still have the settings of a tenant. The work happens in
     another thread, inside ``around()``.
+
+    If the engine ``may_need_apps_loop``, the work happens in a task of the caller's event loop
+    instead. A caller in another thread can name that loop as ``apps_loop``.
     """
     use = partial(outside_the_pool, engine, function, around)
+    if may_need_apps_loop(engine):
+        # The empty contexts name no tenant.
+        if in_greenlet():
+            task = Context().run(asyncio.create_task, sql.util.greenlet_spawn(use))
+            return sql.util.await_only(task)
+        if apps_loop is not None:
+            work = sql.util.greenlet_spawn(use)
+            return Context().run(asyncio.run_coroutine_threadsafe, work, apps_loop).result()
 
     def use_async() -> Any:
         return asyncio.run(sql.util.greenlet_spawn(use))

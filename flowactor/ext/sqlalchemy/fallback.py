@@ -1,10 +1,11 @@
 """Keeps a task without a session in the outbox, if its cluster cannot take it.
 
 A later task must not overtake it in a queue that runs one task, or one for each key, at a time. So
-such a task looks into the outbox first, and follows any rows of its line. That is left out with
-SQLite, where the row would have to wait for the caller's own lock.
+such a task looks into the outbox first, and follows any rows of its line. After a restore, those
+rows may still be in the journal, so it also waits in the outbox until the relay has put them back.
 """
 
+import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
@@ -15,7 +16,9 @@ import attrs
 
 import flowactor as fa
 from flowactor.ext import databases, outbox, system
-from flowactor.ext.outbox import direct_starts, keys, reading
+from flowactor.ext.outbox import direct_starts, journal, keys, reading
+from flowactor.ext.outbox.lease import LEASE_SECONDS, Lease
+from flowactor.ext.outbox.tables import load
 from flowactor.ext.sqlalchemy.engine_source import EngineSource
 
 _LOGGER: Final = logging.getLogger("flowactor")
@@ -30,6 +33,7 @@ def start_or_keep(
     row: outbox.Start,
     addresses: str,
     connect: Callable[[float], "fa.sync.Client"],
+    loop: asyncio.AbstractEventLoop | None,
 ) -> None:
     """Start the run of a row, or else insert the row in a transaction of its own.
 
@@ -38,6 +42,7 @@ def start_or_keep(
         row: the start of the task.
         addresses: the cluster.
         connect: returns a client whose requests give up after so many seconds.
+        loop: the event loop of ``aenqueue``, which has called this in another thread.
 
     Raises:
         Unavailable: neither the cluster nor the database has taken the task.
@@ -46,7 +51,7 @@ def start_or_keep(
     def send() -> bool:
         try:
             client = connect(direct_starts.PATIENCE_SECONDS)
-            if _must_follow(source, row, addresses, client):
+            if _must_follow(source, row, addresses, client, loop):
                 return False
             row.send(client)
         except (fa.NotFound, fa.UnknownWorkflowType):
@@ -59,7 +64,7 @@ def start_or_keep(
     if (unsent := direct_starts.try_directly(row, addresses, send)) is None:
         return
     try:
-        source.access().call_on_new_connection(partial(_insert, row=unsent))
+        source.access().call_on_new_connection(partial(_insert, row=unsent), loop)
     except fa.ConfigurationError:
         raise
     except Exception as cause:  # SQLAlchemy does not wrap the errors of asyncpg or of a creator
@@ -74,15 +79,32 @@ def start_or_keep(
 
 
 def _must_follow(
-    source: EngineSource, row: outbox.Start, addresses: str, client: "fa.sync.Client"
+    source: EngineSource,
+    row: outbox.Start,
+    addresses: str,
+    client: "fa.sync.Client",
+    loop: asyncio.AbstractEventLoop | None,
 ) -> bool:
-    """True if the order of the row's line matters, and the outbox has earlier rows of that line."""
+    """True if the order of the row's line matters, and the outbox may have earlier rows of it."""
+
+    def read(tables: outbox.Tables) -> tuple[bool, list[Lease]]:
+        if reading.has_rows_in(tables, keys.line_in(row.key)) or journal.is_recovering(tables):
+            return True, []
+        return False, load(tables, "lease", Lease)
+
     if _is_serial(row.decoded(), addresses, client):
         with suppress(Exception):  # a direct start needs no working database
-            access, line = source.access(), keys.line_in(row.key)
-            if access.engine.dialect.name != "sqlite":
-                return access.call_without_waiting(partial(reading.has_rows_in, line=line))
+            has_rows, leases = source.access().read_without_waiting(read, loop)
+            return has_rows or any(_is_restored_from(lease, client) for lease in leases)
     return False
+
+
+def _is_restored_from(lease: Lease, client: "fa.sync.Client") -> bool:
+    """True if the lease's holder is gone, and the client's cluster is about to take its place."""
+    if system.now() - lease.renewed < LEASE_SECONDS:
+        return False
+    view = client.cluster.view()
+    return view.origin == lease.origin and view.cluster != lease.cluster
 
 
 def _is_serial(call: fa.Call, addresses: str, client: "fa.sync.Client") -> bool:

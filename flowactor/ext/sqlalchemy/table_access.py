@@ -48,17 +48,35 @@ class TableAccess:
             ConfigurationError: the engine has an ``async_creator``. That often binds itself to the
                 first event loop that calls it, and would then refuse the application's loop.
         """
-        if self._sync_engine.dialect.is_async and engines.has_own_creator(self._sync_engine):
-            raise fa.ConfigurationError("the engine's async_creator needs the app's event loop")
+        self._refuse_async_creator()
         return self.call_on_new_connection(function)
 
-    def call_without_waiting(self, function: Callable[[outbox.Tables], R]) -> R:
-        """Like ``call`` if the pool has room, and otherwise like ``call_before_connecting``."""
+    def _refuse_async_creator(self) -> None:
+        if self._sync_engine.dialect.is_async and engines.has_own_creator(self._sync_engine):
+            raise fa.ConfigurationError("the engine's async_creator needs the app's event loop")
+
+    def read_without_waiting(
+        self, function: Callable[[outbox.Tables], R], apps_loop: asyncio.AbstractEventLoop | None
+    ) -> R:
+        """Call a function that only reads, without waiting for the caller's own connection or lock.
+
+        Raises:
+            ConfigurationError: the database is private, or the engine needs an ``apps_loop``.
+        """
         engine = self._sync_engine
+        if engines.is_private(engine):
+            raise fa.ConfigurationError("the database has only the application's connection")
         has_room = pool_capacity(engine.pool) is not None and not _is_better_bypassed(engine)
-        if has_room and not engine.dialect.is_async:
+        if engine.dialect.name == "sqlite":
+            # This engine lacks the listeners of the original, which may send BEGIN IMMEDIATE.
+            engine = sql.Engine(engine.pool, engine.dialect, engine.url)
+        elif has_room and not engine.dialect.is_async:
             return self.call(function)
-        return self.call_before_connecting(function)
+        if apps_loop is None:
+            self._refuse_async_creator()
+        transact = partial(self._transact, function=function)
+        result: R = engines.on_new_connection(engine, transact, connecting_in_time, apps_loop)
+        return result
 
     async def use(self, function: Callable[[outbox.Tables], R], /) -> R:
         """Implements ``outbox.UseTables``, for both kinds of engine. This waits neither for a
@@ -86,10 +104,14 @@ class TableAccess:
         with connecting_in_time(), self._sync_engine.connect() as connection:
             return self._transact(connection, function)
 
-    def call_on_new_connection(self, function: Callable[[outbox.Tables], R]) -> R:
-        """Like ``call``, for both kinds of engine. This bypasses the engine's pool."""
-        transact = partial(self._transact, function=function)
-        result: R = engines.on_new_connection(self._sync_engine, transact, connecting_in_time)
+    def call_on_new_connection(
+        self,
+        function: Callable[[outbox.Tables], R],
+        apps_loop: asyncio.AbstractEventLoop | None = None,
+    ) -> R:
+        """Like ``call``, for both kinds of engine. See ``engines.on_new_connection``."""
+        engine, transact = self._sync_engine, partial(self._transact, function=function)
+        result: R = engines.on_new_connection(engine, transact, connecting_in_time, apps_loop)
         return result
 
     def _call_with_pool(self, pool: sql.Pool, function: Callable[[outbox.Tables], R]) -> R:

@@ -3,9 +3,11 @@
 import asyncio
 import os
 import socket
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from types import SimpleNamespace
 
+import attrs
+import psycopg
 import pytest
 import sqlalchemy as sql
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
@@ -14,7 +16,8 @@ from sqlalchemy.orm import Session
 import flowactor as fa
 from flowactor._support.under_test import OUTSIDE_VARIABLE
 from flowactor.ext import system
-from flowactor.ext.outbox import direct_starts
+from flowactor.ext.outbox import direct_starts, journal
+from flowactor.ext.outbox.lease import Lease
 from flowactor.ext.sqlalchemy import Database, fallback
 from flowactor.extending import decode_value
 from flowactor.tasks import clusters, submitting
@@ -130,7 +133,6 @@ def test_the_clock_of_a_web_server_does_not_reorder_tasks(shop, outage, monkeypa
     assert ids == ["first", second.id]
 
 
-@pytest.mark.parametrize("url", ["postgres", "mysql"], indirect=True)
 def test_a_task_does_not_overtake_its_key_in_the_outbox(shop, outage, monkeypatch):
     """Tasks with another key, or whose order does not matter, still go straight to the node."""
     queues = [fa.Queue("default", per_key=1), fa.Queue("serial", concurrency=1)]
@@ -147,6 +149,99 @@ def test_a_task_does_not_overtake_its_key_in_the_outbox(shop, outage, monkeypatc
         handles = [each.enqueue() for each in (*variants, task.using(key="bob"))]
     expected = [*waiting, handles[0].id, handles[1].id]
     assert sorted(shop.column(shop.db.starts.c.id)) == sorted(expected)
+
+
+SERIAL = [fa.Queue("default", concurrency=1)]
+
+
+@contextmanager
+def remote_node(folder, monkeypatch):
+    """A node without a relay, which ``enqueue`` takes for a node in another process."""
+    app = fa.App(queues=SERIAL)
+    app.task(do_nothing)
+    config = fa.NodeConfig(data=folder, listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(app, config) as node:
+        monkeypatch.setattr(clusters, "HOSTS", [])
+        monkeypatch.setattr(direct_starts, "PATIENCE_SECONDS", 60)
+        monkeypatch.setenv("FLOWACTOR_CONNECT", node.address)
+        yield node
+
+
+def test_the_look_into_the_outbox_needs_no_lock_of_sqlite(site, outage, tmp_path, monkeypatch):
+    """Every transaction of this engine takes the write lock, and the caller has one open."""
+    begun = []
+
+    @sql.event.listens_for(site.engine, "begin")
+    def lock(connection):
+        begun.append(connection)
+        connection.exec_driver_sql("BEGIN IMMEDIATE")
+
+    task = fa.App(databases=[site.db], queues=SERIAL).task(do_nothing)
+    with remote_node(tmp_path / "node", monkeypatch), site.engine.begin() as connection:
+        task.enqueue().result(30)
+        assert begun == [connection]
+
+
+def test_an_async_creator_is_called_in_the_loop_of_aenqueue(
+    postgres, outage, tmp_path, monkeypatch
+):
+    """A task follows the one that an outage has left in the outbox. The tables are not in the
+    default schema, so a further connection has to look for them.
+    """
+    loops, metadata = set(), sql.MetaData()
+
+    async def connect():
+        loops.add(asyncio.get_running_loop())
+        address = postgres.url.replace("+psycopg", "")
+        return await psycopg.AsyncConnection.connect(address, options="-c search_path=shop,public")
+
+    engine = create_async_engine("postgresql+psycopg://", async_creator=connect)
+    db = Database(engine, metadata)
+    task = fa.App(databases=[db], queues=SERIAL).task(do_nothing)
+
+    async def view():
+        async with engine.begin() as connection:
+            await connection.run_sync(metadata.create_all)
+            await connection.exec_driver_sql("CREATE SCHEMA shop")
+        await engine.dispose()
+        engine.dialect.default_schema_name = "shop"
+        async with engine.begin() as connection:
+            await db.start(connection, fa.call("Order"))
+        await task.aenqueue()
+        with remote_node(tmp_path / "node", monkeypatch):
+            await task.aenqueue()
+        async with engine.connect() as connection:
+            rows = (await connection.execute(db.starts.select())).all()
+        await engine.dispose()
+        assert (len(rows), loops) == (3, {asyncio.get_running_loop()})
+
+    asyncio.run(view())
+
+
+@pytest.mark.parametrize(
+    ("holder", "rows"),
+    [("lost original", 1), ("recovering", 1), ("running original", 0), ("self", 0), ("other", 0)],
+)
+def test_a_task_follows_what_a_restore_will_repeat(
+    site, outage, tmp_path, monkeypatch, holder, rows
+):
+    """Those rows are still in the journal, until the restored cluster has taken the outbox over."""
+    task = fa.App(databases=[site.db], queues=SERIAL).task(do_nothing)
+    with remote_node(tmp_path / "node", monkeypatch) as node:
+        view = node.client.cluster.view()
+        lease = Lease(
+            origin="another" if holder == "other" else view.origin,
+            cluster=view.cluster if holder in ("self", "recovering") else "another",
+            renewed=system.now() + 3600 if holder == "running original" else 0.0,
+        )
+
+        def prepare(tables):
+            tables.insert("lease", [{"key": 1, **attrs.asdict(lease)}])
+            journal.set_recovering(tables, 1.0 if holder == "recovering" else None)
+
+        site.db._source.access().call(prepare)
+        task.enqueue()
+    assert site.rows() == rows
 
 
 def test_a_test_does_not_fall_back_to_the_outbox(site, outage, monkeypatch):
