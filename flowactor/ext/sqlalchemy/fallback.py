@@ -117,6 +117,8 @@ def _is_serial(call: fa.Call, addresses: str, client: "fa.sync.Client") -> bool:
             queue = client.queues.describe(name).queue
         except fa.WorldError:
             raise
+        except fa.NotFound:
+            return True  # a deploy may add it at any moment, with any limits
         except fa.FlowactorError:  # an account with only some types cannot see queues, for example
             queue = fa.Queue(name, per_key=1)
         _QUEUES[addresses, name] = (system.now(), queue)

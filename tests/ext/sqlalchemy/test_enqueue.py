@@ -23,6 +23,7 @@ from flowactor.extending import decode_value
 from flowactor.tasks import clusters, submitting
 from flowactor.tasks.jobs import JOB_INPUT
 from flowactor.testing import record_tasks, run_tasks_at_once, skipping_time
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -155,16 +156,31 @@ SERIAL = [fa.Queue("default", concurrency=1)]
 
 
 @contextmanager
-def remote_node(folder, monkeypatch):
+def remote_node(folder, monkeypatch, queues=SERIAL, listen="127.0.0.1:0"):
     """A node without a relay, which ``enqueue`` takes for a node in another process."""
-    app = fa.App(queues=SERIAL)
+    app = fa.App(queues=queues)
     app.task(do_nothing)
-    config = fa.NodeConfig(data=folder, listen="127.0.0.1:0", bootstrap=True)
+    config = fa.NodeConfig(data=folder, listen=listen, bootstrap=True)
     with fa.sync.Node(app, config) as node:
+        until(lambda: queues[0].name in [each.name for each in node.client.queues.list()])
         monkeypatch.setattr(clusters, "HOSTS", [])
         monkeypatch.setattr(direct_starts, "PATIENCE_SECONDS", 60)
         monkeypatch.setenv("FLOWACTOR_CONNECT", node.address)
         yield node
+
+
+def test_a_task_does_not_overtake_one_that_has_waited_for_its_queue(
+    site, outage, tmp_path, monkeypatch
+):
+    """The process must not remember that the queue was missing."""
+    queue = fa.Queue("new", concurrency=1)
+    task = fa.App(databases=[site.db]).task(queue=queue)(do_nothing)
+    with remote_node(tmp_path / "node", monkeypatch) as node:
+        task.enqueue()
+        address = node.address
+    with remote_node(tmp_path / "node", monkeypatch, [queue], address):
+        task.enqueue()
+    assert site.rows() == 2
 
 
 def test_the_look_into_the_outbox_needs_no_lock_of_sqlite(site, outage, tmp_path, monkeypatch):
@@ -228,6 +244,7 @@ def test_a_task_follows_what_a_restore_will_repeat(
     """Those rows are still in the journal, until the restored cluster has taken the outbox over."""
     task = fa.App(databases=[site.db], queues=SERIAL).task(do_nothing)
     with remote_node(tmp_path / "node", monkeypatch) as node:
+        until(lambda: node.client.cluster.view().origin)
         view = node.client.cluster.view()
         lease = Lease(
             origin="another" if holder == "other" else view.origin,
