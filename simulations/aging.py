@@ -215,7 +215,14 @@ def _versions_bytes(device: Device) -> int:
 def _node_rows_bytes(node: fa.Node) -> int:
     tables = {
         node._replicas.management.state: ("nodes", "node_labels", "execution_groups", "newcomers"),  # noqa: SLF001
-        node.group.state: ("nodes", "apps", "retentions", "failure_handlers", "full_disks"),
+        node.group.state: (
+            "nodes",
+            "node_fields",
+            "apps",
+            "retentions",
+            "failure_handlers",
+            "full_disks",
+        ),
     }
     rows = (row for state, names in tables.items() for name in names for row in state.scan(name))
     return sum(len(encode_plain(row)) for row in rows)

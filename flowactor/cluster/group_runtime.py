@@ -13,8 +13,8 @@ from flowactor.cluster.group.callbacks import GroupCallbacks
 from flowactor.cluster.group.replicas import Replica
 from flowactor.cluster.runs.background_check import BackgroundCheck
 from flowactor.cluster.runs.disk_reports import DiskReports
+from flowactor.cluster.runs.fields_elsewhere import FieldsElsewhere
 from flowactor.cluster.runs.large_sealing import LargeSealing
-from flowactor.cluster.runs.later_processes import LaterProcesses
 from flowactor.cluster.runs.message_delivery import Courier, RoutedGroups
 from flowactor.cluster.runs.old_debounces import OldDebounces
 from flowactor.cluster.runs.old_events import OldEventFilter
@@ -82,6 +82,7 @@ class GroupRuntime:
         lease_seconds: float,
         level: Callable[[], CommonLevel],
         cluster: Callable[[], tuple[str, str]],
+        fields: FieldsElsewhere,
         version: str,
         clock: Clock,
         observer: Observer,
@@ -109,7 +110,9 @@ class GroupRuntime:
         shared = (runner, calls, clock, self._news, code, receivers)
         make = _actor_factory(group, app, node, incarnation, *shared)
         young = YoungRuns(node, app, clock, warm_seconds)
-        self.run_actors: Final = self._actors(replica, node, make, app, calls, idle, young, code)
+        self.run_actors: Final = self._actors(
+            replica, node, make, app, calls, idle, young, code, fields
+        )
         self.leases: Final = OwnerLeases(
             group,
             node=node,
@@ -165,12 +168,13 @@ class GroupRuntime:
         self,
         replica: Replica,
         node: NodeId,
-        make: Callable[[RunId, LaterProcesses], RunActor],
+        make: Callable[[RunId, FieldsElsewhere], RunActor],
         app: App,
         calls: TrackedCalls,
         idle: IdleRuns,
         young: YoungRuns,
         code: UserCode,
+        fields: FieldsElsewhere,
     ) -> RunActors:
         budget = idle.check_budget
         return RunActors(
@@ -182,6 +186,7 @@ class GroupRuntime:
             variables=self.variables,
             observer=self._news,
             calls=calls,
+            fields=fields,
             free_slot=self._runner.free_slot,
             idle=idle,
             young=young,
@@ -271,10 +276,10 @@ def _actor_factory(
     observer: Observer,
     code: UserCode,
     receivers: Receivers,
-) -> Callable[[RunId, LaterProcesses], RunActor]:
+) -> Callable[[RunId, FieldsElsewhere], RunActor]:
     shortcuts = TaskShortcuts(group, node, incarnation)
 
-    def make(run_id: RunId, later: LaterProcesses) -> RunActor:
+    def make(run_id: RunId, fields: FieldsElsewhere) -> RunActor:
         """Create the actor of an open run, with the definition that the run was started with."""
         run = group.machine.runs[run_id]
         return RunActor(
@@ -285,7 +290,7 @@ def _actor_factory(
             definition=app.find(run.workflow_type, run.version),
             steps=steps,
             shortcuts=shortcuts,
-            later=later,
+            fields=fields,
             clock=clock,
             observer=observer,
             side=code,

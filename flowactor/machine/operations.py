@@ -210,7 +210,7 @@ class AnnounceNode:
     with which it votes and acknowledges; it never changes for a node. ``suspects`` are the runs
     that may have killed earlier processes of the node. ``signals`` is empty, or has the names of
     the signals that each of the ``workflows`` handles. ``fields`` accompanies it, with the fields
-    that each can receive (``workflow.known_fields``).
+    of the node's classes (``owners.new_fields``).
     """
 
     node: NodeId
@@ -219,7 +219,7 @@ class AnnounceNode:
     disk: str = ""
     suspects: tuple[Suspect, ...] = since(SUSPECTS, default=())
     signals: tuple[tuple[str, ...], ...] = since(CHECKED_SIGNALS, default=())
-    fields: tuple[tuple[int, ...], ...] = since(CHECKED_SIGNALS, default=())
+    fields: tuple[int, ...] = since(CHECKED_SIGNALS, default=())
 
 
 @record(56)

@@ -255,7 +255,7 @@ class RegisteredNode:
     - Then it is ``draining`` instead, and gets no runs at all.
 
     ``incarnation`` changes with each start of the node, and ``disk`` identifies its data directory.
-    ``signals`` and ``fields`` say what each workflow can receive, once the node has announced them.
+    ``signals`` has the names that each workflow handles, once the node has announced them.
     """
 
     node: NodeId
@@ -267,7 +267,6 @@ class RegisteredNode:
     owned: int = 0
     is_finishing: bool = False
     signals: dict[tuple[str, int], tuple[str, ...]] = Factory(dict)
-    fields: dict[tuple[str, int], tuple[int, ...]] = Factory(dict)
 
     def has(self, workflow_type: str, version: int) -> bool:
         is_announced = (workflow_type, version) in self.workflows

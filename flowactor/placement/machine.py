@@ -33,12 +33,14 @@ from flowactor.placement.node_records import NodeRecords
 from flowactor.placement.nodes import (
     admit,
     announce,
+    announce_fields,
     conclude_leaving,
     next_removal_ns,
     pin,
     remove,
     remove_dead_nodes,
     set_liveness,
+    settle_fields,
     settle_roles,
 )
 from flowactor.placement.notices import (
@@ -54,6 +56,7 @@ from flowactor.placement.notices import (
 from flowactor.placement.operations import (
     AdmitNode,
     AdvanceMove,
+    AnnounceFields,
     AnnounceMember,
     ChangeSettings,
     ChooseSecret,
@@ -101,7 +104,7 @@ class _EarlierState:
     reports: dict[GroupId, GroupReport]
     moves: dict[MoveId, SlotMove]
     slots_version: int
-    others: tuple[Any, ...]  # the settings, the level, the machines that wait, and the secret
+    others: tuple[Any, ...]  # the settings, the level, waiting machines, the secret and the fields
 
 
 class ManagementMachine:
@@ -188,6 +191,8 @@ class ManagementMachine:
                 self._replies.append((session, 0, cast("ManagementReply", opened)))
             case AnnounceMember():
                 self._note_ignored(operation, announce(topology, operation, self._clock_ns))
+            case AnnounceFields():
+                self._note_ignored(operation, announce_fields(topology, operation))
             case DeclareLiveness():
                 reason = set_liveness(topology, operation, term, self._clock_ns)
                 self._note_ignored(operation, reason)
@@ -251,6 +256,7 @@ class ManagementMachine:
         balance(self.topology, self._clock_ns)
         conclude_leaving(self.topology)
         settle_roles(self.topology)
+        settle_fields(self.topology)
 
     # -- notices ----------------------------------------------------------------------------------
 
@@ -271,6 +277,7 @@ class ManagementMachine:
                 topology.feature_level,
                 dict(topology.newcomers),
                 topology.promise_secret,
+                dict(topology.fields),
             ),
         )
 

@@ -14,11 +14,13 @@ from flowactor.codec.old_wording import worded
 from flowactor.identity import NodeId
 from flowactor.levels import MACHINES
 from flowactor.limits import NAME_BYTES_MAX, NANOSECONDS
+from flowactor.machine.owners.new_fields import settled, with_gained_fields
 from flowactor.machine.replies import Done, Rejected
 from flowactor.placement.groups import set_members
 from flowactor.placement.newcomers import note_announcement
 from flowactor.placement.operations import (
     AdmitNode,
+    AnnounceFields,
     AnnounceMember,
     DeclareLiveness,
     PinNode,
@@ -221,6 +223,22 @@ def announce(topology: Topology, operation: AnnounceMember, clock_ns: int) -> st
         abort_unsafe_moves(topology)
     note_announcement(topology, node, clock_ns)
     return ""
+
+
+def announce_fields(topology: Topology, operation: AnnounceFields) -> str:
+    """Record the fields of a node's classes. Return why that was ignored, or an empty string."""
+    node = topology.nodes.get(operation.node)
+    if node is None or node.state.is_gone or node.incarnation != operation.incarnation:
+        return f"node {operation.node} is gone, or has announced another process"
+    topology.fields[node.id] = with_gained_fields(operation.fields, topology.fields.get(node.id))
+    return ""
+
+
+def settle_fields(topology: Topology) -> None:
+    """Forget the fields of departed nodes, and stop treating those that all others have as new."""
+    for node in list(filter(topology.has_departed, topology.fields)):
+        del topology.fields[node]
+    topology.fields.update(settled(topology.fields, topology.fields.keys()))
 
 
 def _pin_failures(topology: Topology) -> None:

@@ -16,6 +16,7 @@ from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId, SessionId, Slot
 from flowactor.levels import AGREED_LEVEL, PATIENT_HANDOVERS
 from flowactor.machine.operations import OpenSession
+from flowactor.machine.owners.new_fields import NodeFields
 from flowactor.placement.terms import MoveId, MovePhase, Pin
 from flowactor.security import Role
 
@@ -314,6 +315,18 @@ class ChooseSecret:
     secret: str = field(repr=False)
 
 
+@record(3181)
+@frozen
+class AnnounceFields:
+    """A process reports the fields of its classes (``machine.owners.new_fields``). Valid only while
+    it is the node's announced process. Since level 13.
+    """
+
+    node: NodeId
+    incarnation: str
+    fields: NodeFields
+
+
 ManagementOperation = (
     OpenSession
     | ManagementRequest
@@ -324,4 +337,5 @@ ManagementOperation = (
     | SizeMove
     | FoundCluster
     | ChooseSecret
+    | AnnounceFields
 )

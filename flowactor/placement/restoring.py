@@ -57,6 +57,7 @@ def replace_members(
             voter=node.id == sources[MANAGEMENT_GROUP],
         )
     topology.newcomers.clear()
+    topology.fields.clear()
     topology.last_node = max(topology.last_node, *present)
     topology.last_group = max(topology.last_group, *sources)
     topology.groups = {

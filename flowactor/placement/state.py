@@ -17,6 +17,7 @@ from flowactor._support.lazy_classes import frozen
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.levels import SECRET_PROMISES
 from flowactor.limits import SLOTS
+from flowactor.machine.owners.new_fields import NodeFields
 from flowactor.placement.node_records import NodeRecords
 from flowactor.placement.settings import Settings
 from flowactor.placement.terms import MoveId, MovePhase, Pin
@@ -216,7 +217,8 @@ class Topology:
     oldest first, each with the time of the data that was restored. ``newcomers`` has the log time
     at which each machine joined, for as long as it waits for a group (see ``newcomers``).
     ``promise_secret`` makes the tokens of promises unpredictable. It never changes once it is
-    chosen, restores keep it, and no view may show it.
+    chosen, restores keep it, and no view may show it. ``fields`` has the fields of the nodes'
+    classes, except for nodes that have never had any.
     """
 
     nodes: NodeRecords = Factory(NodeRecords)
@@ -234,6 +236,7 @@ class Topology:
     restores: tuple[tuple[str, int], ...] = ()
     newcomers: dict[NodeId, int] = Factory(dict)
     promise_secret: str = field(default="", repr=False)
+    fields: dict[NodeId, NodeFields] = Factory(dict)
 
     @property
     def origin(self) -> str:

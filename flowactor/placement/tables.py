@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import attrs
 
+from flowactor.codec import records
 from flowactor.errors import StorageRefused
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.limits import SCHEMA_VERSION
@@ -122,6 +123,7 @@ TABLES: Final[tuple[Table, ...]] = (
     Table("restores", (("number", "INTEGER"),), (("cluster", "TEXT"), ("time_ns", "INTEGER"))),
     Table("newcomers", (("machine", "INTEGER"),), (("joined_ns", "INTEGER"),)),
     Table("secrets", (("name", "TEXT"),), (("value", "TEXT"),)),
+    Table("node_fields", (("node", "INTEGER"),), (("fields", "BLOB"),)),
     SESSIONS,
     SESSION_REPLIES,
 )
@@ -164,6 +166,8 @@ def rows_of(topology: Topology, clock_ns: int) -> Iterator[Row]:
         yield ("newcomers", (machine,), (joined_ns,))
     if topology.promise_secret:
         yield ("secrets", _PROMISE_SECRET_KEY, (topology.promise_secret,))
+    for node_id, fields in sorted(topology.fields.items()):
+        yield ("node_fields", (node_id,), (records.encode(fields),))
 
 
 def rows_of_node(node: NodeRecord) -> Iterator[Row]:
@@ -227,6 +231,7 @@ def read_topology(rows: RowReader) -> Topology:
         feature_level=feature_level,
         restores=tuple((cluster, time_ns) for _, cluster, time_ns in rows.scan("restores")),
         newcomers={NodeId(machine): joined_ns for machine, joined_ns in rows.scan("newcomers")},
+        fields={NodeId(node): records.decode(data) for node, data in rows.scan("node_fields")},
     )
     if secret := rows.get("secrets", _PROMISE_SECRET_KEY):
         (topology.promise_secret,) = secret

@@ -86,7 +86,7 @@ def _import_built_in(key: tuple[str, int]) -> WorkflowDefinition | None:
     return _BUILT_IN.get(key)
 
 
-def _declare_values(values: object) -> None:
+def _declared_values(values: object) -> tuple[type, ...]:
     is_list = isinstance(values, Iterable) and not isinstance(values, type)
     # ``[None]`` makes anything other than a list fail the check below.
     classes = list(values) if is_list else [None]  # type: ignore[call-overload]
@@ -96,6 +96,7 @@ def _declare_values(values: object) -> None:
         )
     for cls in classes:
         declare(cls)
+    return tuple(classes)
 
 
 @runtime_checkable
@@ -275,7 +276,7 @@ class App:
             self.declarations = tuple(declarations_of(self.queues, self.schedules, release))
         except InvalidInput as error:
             raise ConfigurationError(f"App: {error}") from None
-        _declare_values(values)
+        self._values = _declared_values(values)
         self.steps: tuple[Step[..., Any], ...] = ()
         self._definitions: dict[tuple[str, int], WorkflowDefinition] = {}
         self._add_workflows(workflows)

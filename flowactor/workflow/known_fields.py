@@ -1,28 +1,78 @@
-"""Lists the fields that a workflow can receive, so that nodes can compare their code.
+"""Lists the fields that an app's runs can read, so that nodes can compare their code.
 
 A field is given as a checksum of its name and its class's name. That keeps announcements small.
 """
 
 import zlib
+from collections.abc import Iterator
 from contextlib import suppress
+from typing import Any, Final
+from weakref import WeakKeyDictionary
 
-from flowactor.codec.changes.descriptions import description_of, stored_types
-from flowactor.errors import ConfigurationError
+from flowactor.codec.changes.descriptions import has_fields, hints_by_field
+from flowactor.codec.payloads.converter_registry import converter_of
+from flowactor.codec.payloads.declared_classes import classes_in, hints_of
+from flowactor.codec.payloads.types import type_name
+from flowactor.workflow.app import App
 from flowactor.workflow.definition import WorkflowDefinition
+from flowactor.workflow.guards.program_code import Program
+from flowactor.workflow.keyed.definition import ActorDefinition
+
+_FIELDS: Final[WeakKeyDictionary[App, tuple[int, ...]]] = WeakKeyDictionary()
+"""Each group of a node asks for the same fields."""
 
 
 def field_checksum(class_name: str, field: str) -> int:
-    """The module is left out, because a class may move."""
-    return zlib.crc32(f"{class_name.rpartition('.')[2]}.{field}".encode())
+    """``class_name`` includes the module, because namesakes change independently."""
+    return zlib.crc32(f"{class_name}.{field}".encode())
 
 
-def known_fields(definition: WorkflowDefinition) -> tuple[int, ...]:
-    """The sorted checksums for the classes in the hints of its input, signals and updates."""
+def known_fields(app: App) -> tuple[int, ...]:
+    """The sorted checksums of the fields in inputs, messages, results and the state of actors."""
+    if (known := _FIELDS.get(app)) is None:
+        hints = [hint for each in app.definitions for hint in _hints_in(each)]
+        hints += app._values  # noqa: SLF001  # hidden only from users
+        known = _FIELDS[app] = tuple(sorted(set(_checksums(hints))))
+    return known
+
+
+def _hints_in(definition: WorkflowDefinition) -> Iterator[Any]:
+    """The hints of a workflow, and of the steps, tasks and workflows that its code names. A class
+    that the code names is a hint too, because it may be the type of a promise or a result.
+    """
     handlers = (*definition.signals.values(), *definition.updates.values())
-    found = set[int]()
-    for signature in (definition.run, *(each.signature for each in handlers)):
-        with suppress(ConfigurationError):  # a call reports a hint that cannot be resolved
-            if tail := description_of((*signature.hints.values(),)).tail:
-                for stored in stored_types(tail).classes:
-                    found.update(field_checksum(stored.name, name) for name in stored.fields)
-    return tuple(sorted(found))
+    queries = definition.queries.values()
+    for signature in (definition.run, *(each.signature for each in (*handlers, *queries))):
+        yield from hints_of(signature.function)
+    if isinstance(definition, ActorDefinition):
+        yield from (*definition.hints.values(), *definition.init_hints.values())
+    program = Program(definition.cls, definition.cls.__mro__)
+    for function in program.functions:
+        yield from hints_of(function)
+    for item in program.objects:
+        if issubclass(type(item), type):  # ``isinstance`` would evaluate lazy objects
+            if program.owns(item.__module__) and has_fields(item):
+                yield item
+        elif _is_ours(type(item)):  # a step or a task has the user's function
+            function = getattr(item, "__dict__", {}).get("function")
+            if function is not None and program.owns(getattr(function, "__module__", None)):
+                yield from hints_of(function)
+
+
+def _checksums(hints: list[Any]) -> Iterator[int]:
+    seen = set[type]()
+    waiting = list({id(hint): hint for hint in hints}.values())
+    while waiting:
+        classes = classes_in(waiting.pop()) - seen
+        seen |= classes
+        for cls in classes:
+            # Hints are users' code, and a call reports one that cannot be resolved.
+            with suppress(Exception):
+                if converter := converter_of(cls):
+                    waiting.append(converter.stored_type)
+                elif has_fields(cls) and not _is_ours(cls):
+                    yield from (field_checksum(type_name(cls), x) for x in hints_by_field(cls))
+
+
+def _is_ours(cls: type) -> bool:
+    return str(cls.__module__).startswith("flowactor.")

@@ -5,13 +5,14 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.cluster.runs.later_processes import LaterProcesses
+from flowactor.cluster.runs.fields_elsewhere import FieldsElsewhere
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.user_code import untyped_calls
 from flowactor.codec.changes.descriptions import _Describer
 from flowactor.codec.changes.kept_fields import KeptFields
 from flowactor.machine.execution import continuation
+from flowactor.machine.owners import new_fields
 from flowactor.machine.owners.ownership import Ownership
 from flowactor.simulation.scenario import Scenario
 from flowactor.workflow.keyed import key_types
@@ -132,11 +133,21 @@ def keys_lose_their_type(original: Original, keys: Any, shapes: str) -> str:
 
 
 @mutant(
-    LaterProcesses.known_field,
+    FieldsElsewhere.new_field,
     rule="newer_field_is_not_dropped",
     test="tests/features/values/test_newer_fields.py::test_children_keep_a_new_field",
 )
 def every_node_has_the_newest_code(
-    original: Original, later: Any, workflow: Any, checksums: Any
+    original: Original, fields: Any, workflow: Any, checksums: Any
 ) -> None:
     """An old node charges for an order that was meant as a dry run."""
+
+
+@mutant(
+    new_fields.with_gained_fields,
+    rule="newer_field_is_not_dropped",
+    test="tests/features/values/test_generated_deploys.py::test_no_field_is_lost_in_a_deploy",
+)
+def restart_establishes_fields(original: Original, announced: Any, before: Any) -> Any:
+    """A node that restarts in the middle of a deploy forgets that its field is new."""
+    return original(announced, before and evolve(before, new=()))

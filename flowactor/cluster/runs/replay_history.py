@@ -21,7 +21,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.cluster.runs.later_processes import LaterProcesses
+from flowactor.cluster.runs.fields_elsewhere import FieldsElsewhere
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import CodeSource, InlineCode, Replay, UserCode, query_history
 from flowactor.cluster.user_code.untyped_calls import Receivers
@@ -157,10 +157,12 @@ def with_state(source: CodeSource, group: ExecutionGroup, side: UserCode) -> Cod
     return evolve(source, read_state=side.in_engine(read))
 
 
-def with_later_processes(source: CodeSource, later: LaterProcesses, side: UserCode) -> CodeSource:
+def with_fields_elsewhere(
+    source: CodeSource, fields: FieldsElsewhere, side: UserCode
+) -> CodeSource:
     """Let the code ask whether a node with newer code has a field."""
-    known_field = partial(later.known_field, (source.info.workflow_type, source.info.version))
-    return evolve(source, newer_field=side.in_engine(known_field))
+    new_field = partial(fields.new_field, (source.info.workflow_type, source.info.version))
+    return evolve(source, newer_field=side.in_engine(new_field))
 
 
 def source_of(

@@ -49,7 +49,7 @@ from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.runs.background_check import BackgroundCheck
 from flowactor.cluster.runs.call_waiters import CallWaiters
 from flowactor.cluster.runs.code_session import QueryRequest
-from flowactor.cluster.runs.later_processes import LaterProcesses
+from flowactor.cluster.runs.fields_elsewhere import FieldsElsewhere
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
 from flowactor.cluster.runs.run_actor import AwaitedRun, Recheck, RunActor, RunActorMessage
 from flowactor.cluster.runs.run_scheduler import ActorScheduler
@@ -107,7 +107,7 @@ class RunActors:
         *,
         node: NodeId,
         group: ExecutionGroup,
-        make: Callable[[RunId, LaterProcesses], RunActor],
+        make: Callable[[RunId, FieldsElsewhere], RunActor],
         variables: VariableActors,
         observer: Observer,
         idle: IdleRuns,
@@ -116,13 +116,14 @@ class RunActors:
         check: BackgroundCheck,
         free_slot: Callable[[notices.SlotKept], None],
         calls: TrackedCalls | None = None,
+        fields: FieldsElsewhere | None = None,
     ) -> None:
         self._tasks: Final = tasks
         self._turns: Final = turns
         self._node: Final = node
         self._group: Final = group
         self._make: Final = make
-        self._later: Final = LaterProcesses(node, group)
+        self.fields: Final = fields or FieldsElsewhere(node, group)
         self._variables: Final = variables
         self._observer: Final = observer
         self._calls: Final = calls or TrackedCalls(group.group)
@@ -191,7 +192,7 @@ class RunActors:
                 self._tell(run_id, notices.StepsDue(run_id, ()))
         self._adopt(runs.keys() - before.runs.keys())
         self._candidate = ""  # the skipped entries may have parked runs
-        self._check_later_processes()
+        self._check_fields()
         self._variables.resync()
         self.waiters.wake_all()
         self._release_waiters(list(self._close_waiters))
@@ -235,7 +236,7 @@ class RunActors:
                     self._recheck_parked(notice.run_id)
                     self._observer(notice)
                 case notices.NodeAnnounced():
-                    self._check_later_processes()
+                    self._check_fields()
                     self._check_candidacy()
                 case notices.OperationRefused():
                     self._tell(RunId(notice.run_id), notice)
@@ -289,12 +290,21 @@ class RunActors:
         for actor in self._actors.values():
             actor.keys_changed()
 
-    def _check_later_processes(self) -> None:
-        """Let the runs that have waited for a node with newer code try again if it is gone."""
-        if self._later.update():
-            for actor in self._actors.values():
-                actor.later_process_left()
-            self._candidate = ""  # so that ``_check_candidacy`` looks at the parked runs
+    def topology_changed(self) -> None:
+        """A node outside this group may no longer have a field for which runs are waiting."""
+        if self._check_fields():
+            self._check_candidacy()
+
+    def _check_fields(self) -> bool:
+        """Let the runs that have waited for a node with a new field try again, if it may be gone.
+        Return True in that case.
+        """
+        if not self.fields.update():
+            return False
+        for actor in self._actors.values():
+            actor.new_fields_changed()
+        self._candidate = ""  # so that ``_check_candidacy`` looks at the parked runs
+        return True
 
     def needs_key(self, run_id: RunId) -> bool:
         """True if this node cannot follow the run because it cannot open a value."""
@@ -306,7 +316,7 @@ class RunActors:
         would wake the actors that wait for them.
         """
         self._check_space()
-        self._check_later_processes()
+        self._check_fields()
         self._check_candidacy()
         if self._young:
             self._sleeping.update(dict.fromkeys(self._young.take_expired()))
@@ -679,7 +689,7 @@ class RunActors:
     # -- supervision ------------------------------------------------------------------------------
 
     def _create_actor(self, run_id: RunId) -> RunActor:
-        actor = self._actors[run_id] = self._make(run_id, self._later)
+        actor = self._actors[run_id] = self._make(run_id, self.fields)
         actor.after_turn = self._after_turn
         return actor
 

@@ -231,7 +231,7 @@ class CodeSource:
         read_state: reads a page of a keyed actor's rows, starting at the given key.
         receivers: finds the signatures of the workflows and handlers that this run calls.
         newer_field: returns one of the given fields that a node with newer code has (see
-            ``newer_fields``). None if this node will not execute the run.
+            ``newer_fields``). None if this node neither executes the run nor answers for it.
     """
 
     definition: WorkflowDefinition

@@ -1,26 +1,27 @@
-"""Keeps a node with an older class from executing a run without a field of its input or messages.
+"""Keeps a node with an older class from executing a run without a field that the run has read.
 
-During a rolling deploy, a node with new code accepts a start or sends a message, and a node with
-old code may own the run. The value alone does not tell a new field from a removed one, which the
-owner may drop. So nodes announce their fields (``workflow.known_fields``). An owner parks the run
-if a process that has started after its own has the field, and that process then recovers the run.
+During a rolling deploy, a node with new code writes a value: an input, a message, a result or the
+state of an actor. A node with old code may own the run that reads it. The value alone does not tell
+a new field from a removed one, which the owner may drop. So nodes announce their fields, and
+``machine.owners.new_fields`` decides which are new.
 
-A process that has started earlier does not count. Otherwise the removal of a field would send all
-runs to the nodes that are about to be stopped.
+The decoder reports each field that the run's code has read without. If one of them is new, the
+owner discards its activation, starts no step, and parks the run. A node that has the field then
+recovers it.
 
-Only an owner refuses. Standbys, queries and checks read such a value like any stored value.
+Any node may be asked a query. One that lacks a new field refuses it, and passes it on to a node
+that has the field. Standbys and checks read such a value like any stored value.
 """
 
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from flowactor.cluster.user_code.interface import CodeSource
-from flowactor.codec.changes.differences import noting_differences
-from flowactor.codec.payloads.api import has_other_types
-from flowactor.errors import InvalidInput
-from flowactor.machine.events import RunEvent, RunStarted, SignalReceived, UpdateReceived
-from flowactor.workflow import Signature
+from flowactor.codec.changes.kept_fields import Kept
+from flowactor.codec.payloads.context import CALL
+from flowactor.codec.payloads.types import type_name
+from flowactor.errors import Unavailable
 from flowactor.workflow.engine.interpreter import RefusedCall
 from flowactor.workflow.known_fields import field_checksum
 
@@ -30,11 +31,11 @@ class NewerField(RefusedCall):
 
     @property
     def remedy(self) -> str:
-        return "The run continues on that node, as soon as it is available."
+        return "The run continues on a node that has the field, as soon as one is available."
 
 
 class UnknownFields:
-    """The fields in the events of one run that this code lacks."""
+    """The fields that this code lacks, in the values that one run has read."""
 
     __slots__ = ("_problems", "_source")
 
@@ -42,35 +43,40 @@ class UnknownFields:
         self._source: Final = source
         self._problems: dict[int, str] | None = None  # by the checksum of each field
 
-    def note(self, events: Iterable[RunEvent]) -> None:
-        """Look at some opened events."""
-        definition = self._source.definition
-        for event in events:
-            if type(event) is RunStarted:
-                self._note(definition.run, event.arguments)
-            elif type(event) is SignalReceived or type(event) is UpdateReceived:
-                is_signal = type(event) is SignalReceived
-                handlers = definition.signals if is_signal else definition.updates
-                if handler := handlers.get(event.name):
-                    self._note(handler.signature, event.arguments)
+    def note(self, kept: Kept) -> None:
+        """Remember the fields that the class of an object lacks."""
+        problems = self._problems = self._problems or {}
+        name = type_name(kept.cls)
+        # The class may have moved in the same deploy, or a client may have its own copy of it.
+        for known_as in {name, kept.old.name if kept.old else name}:
+            for field in kept.fields:
+                problems[field_checksum(known_as, field)] = (
+                    f"{name} has no field {field!r} on this node, but has it on a node with newer"
+                    " code"
+                )
+
+    @contextmanager
+    def noting(self) -> Iterator[None]:
+        """Note what the run's code reads inside the block."""
+        before, CALL.on_lacking = CALL.on_lacking, self.note
+        try:
+            yield
+        finally:
+            CALL.on_lacking = before
 
     def refuse_if_newer(self) -> None:
         """Raise ``NewerField`` unless this node may execute the run."""
+        if problem := self._newer_problem():
+            raise NewerField(problem)
+
+    def refuse_query_if_newer(self) -> None:
+        """Raise ``Unavailable`` unless this node may answer queries of the run."""
+        if problem := self._newer_problem():
+            raise Unavailable(f"this node cannot answer queries of the run: {problem}")
+
+    def _newer_problem(self) -> str:
         if self._problems and (newer_field := self._source.newer_field):
             checksum = newer_field(frozenset(self._problems))
             if checksum is not None:
-                raise NewerField(self._problems[checksum])
-
-    def _note(self, signature: Signature, arguments: bytes) -> None:
-        if not (self._source.newer_field and has_other_types(arguments, signature.hints)):
-            return
-        # The interpreter deals with a value that cannot be read at all.
-        with suppress(InvalidInput), noting_differences() as differences:
-            self._source.call(signature.decode, arguments)
-            problems = self._problems = self._problems or {}
-            for name, kept in differences.kept.by_class.items():
-                for field in kept.fields:
-                    problems[field_checksum(kept.old.name if kept.old else name, field)] = (
-                        f"{signature.where}: {name} has no field {field!r} on this node, but has"
-                        " it on a node with newer code"
-                    )
+                return self._problems[checksum]
+        return ""

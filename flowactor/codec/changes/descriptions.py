@@ -474,6 +474,11 @@ def _kind_of(hint: Any) -> str:
     return NAMED_TUPLE if is_named_tuple(hint) else ""
 
 
+def has_fields(hint: Any) -> bool:
+    """True for a class whose values are stored field by field."""
+    return _kind_of(hint) not in ("", ENUM)
+
+
 def hints_by_field(hint: Any) -> dict[str, Any]:
     """The types of the fields of any class that has fields, in order."""
     cls = origin_of(hint)

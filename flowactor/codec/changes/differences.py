@@ -114,3 +114,5 @@ def note_kept(value: object, fields: Kept) -> None:
     if (scheduler := ACTIVE.scheduler) is not None:
         scheduler.kept = scheduler.kept or KeptFields()
         scheduler.kept.add(value, fields)
+        if fields.fields and CALL.on_lacking is not None:
+            CALL.on_lacking(fields)

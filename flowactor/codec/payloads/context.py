@@ -42,6 +42,8 @@ class _Call(threading.local):
             (``changes.differences``), or None.
         kept: the stored fields that the current classes lack (``KeptFields``), which the encoder
             writes back with their objects, or None.
+        on_lacking: called with the fields that the class of an object lacks (``Kept``), if a run's
+            code has read the object.
         in_attributes: the encoder is inside an attribute that is not a field.
         is_result: the decoder reads a result that was written with the hint of its function. A map
             in it is a finished object, and never a caller's input for a constructor.
@@ -58,6 +60,7 @@ class _Call(threading.local):
     doubts: list[Any] | None = None
     differences: Any = None
     kept: Any = None
+    on_lacking: Any = None
     in_attributes = False
     is_result = False
     is_unusual = False

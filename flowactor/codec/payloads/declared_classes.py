@@ -62,7 +62,7 @@ def is_declared(cls: type) -> bool:
         return True
     with _LOCK:
         while _FUNCTIONS:
-            for hint in _hints_of(_FUNCTIONS.pop()):
+            for hint in hints_of(_FUNCTIONS.pop()):
                 declare(hint)
     return cls in _DECLARED or any(
         base in _DECLARED and _includes_subclasses(base) for base in cls.__mro__
@@ -120,7 +120,8 @@ def _includes_subclasses(cls: type) -> bool:
     return not is_library
 
 
-def _hints_of(function: Callable[..., Any]) -> list[Any]:
+def hints_of(function: Callable[..., Any]) -> list[Any]:
+    """The hints of a function's parameters and result, as far as they can be resolved."""
     try:
         return list(typing.get_type_hints(function).values())
     except Exception:  # noqa: BLE001  # reported where the function is called

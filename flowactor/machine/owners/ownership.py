@@ -88,6 +88,7 @@ from flowactor.machine.operations import (
     RecoverRun,
     Suspect,
 )
+from flowactor.machine.owners.new_fields import NodeFields, settled, with_gained_fields
 from flowactor.machine.owners.stopped_bodies import last_stopped_ns
 from flowactor.machine.owners.waits import LONG_WAIT_NS
 from flowactor.machine.replies import RunStatus
@@ -269,9 +270,9 @@ class Ownership:
             owned=0 if previous is None else previous.owned,
             is_finishing=previous is not None and previous.is_finishing and not restarted,
             signals=dict(zip(operation.workflows, operation.signals, strict=False)),
-            fields=dict(zip(operation.workflows, operation.fields, strict=False)),
         )
         self._live.nodes.put(node)
+        self._note_fields(operation)
         self._live.notices.append(NodeAnnounced(operation.node, operation.incarnation))
         # The suspects are the runs whose code was executing when the last process died.
         if previous is None or restarted:
@@ -287,6 +288,23 @@ class Ownership:
             for _, run in sorted(self._live.parked.items()):
                 release_slots(self._live, run)
                 step_aside_if_parked(self._live, run)
+
+    def _note_fields(self, operation: AnnounceNode) -> None:
+        nodes = self._live.nodes
+        before = nodes.fields.get(operation.node)
+        if operation.signals or before is not None:  # below level 13, nodes announce neither
+            announced = NodeFields(operation.workflows, operation.fields)
+            nodes.put_fields(operation.node, with_gained_fields(announced, before))
+        self._settle_fields()
+
+    def _settle_fields(self) -> None:
+        """Stop treating the fields that all voters have as new (``new_fields``)."""
+        nodes = self._live.nodes
+        unknown = [voter for voter in self.voters if voter not in nodes.fields]
+        # A voter without workflows announces no fields. Any other voter may still lack some.
+        if all(voter in nodes and not nodes[voter].workflows for voter in unknown):
+            for node, fields in settled(nodes.fields, self.voters).items():
+                nodes.put_fields(node, fields)
 
     def drain(self, operation: DrainNode) -> None:
         """Start or stop draining a node. A run that no other node can take stays with it until its
@@ -316,6 +334,7 @@ class Ownership:
     def configure(self, voters: tuple[NodeId, ...]) -> None:
         """Change the nodes that may own runs."""
         self.voters = tuple(sorted(voters))
+        self._settle_fields()
         for run in self._in_order():
             if run.owner and run.owner not in self.voters:
                 self._hand_over(run)

@@ -32,7 +32,7 @@ from flowactor.cluster.group.callbacks import GroupCallbacks
 from flowactor.cluster.peers.failure_detector import FailureDetector, monitored_nodes, quiet_ticks
 from flowactor.cluster.peers.wall_clocks import WallClocks
 from flowactor.cluster.runs.background_check import BackgroundCheck
-from flowactor.cluster.runs.later_processes import LaterProcesses
+from flowactor.cluster.runs.fields_elsewhere import FieldsElsewhere
 from flowactor.cluster.runs.message_delivery import Courier
 from flowactor.cluster.runs.owner_leases import CommonLevel, OwnerLeases
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
@@ -501,7 +501,7 @@ class NodeProcess:
     def _storage_failed(self, error: StorageError) -> None:
         raise AssertionError(f"storage in memory cannot fail like this: {error}")
 
-    def _make_instance(self, run_id: RunId, later: LaterProcesses) -> RunActor:
+    def _make_instance(self, run_id: RunId, fields: FieldsElsewhere) -> RunActor:
         run = self.group.machine.runs[run_id]
         return RunActor(
             run_id,
@@ -511,7 +511,7 @@ class NodeProcess:
             definition=self._context.app.find(run.workflow_type, run.version),
             steps=self.steps,
             shortcuts=self._shortcuts,
-            later=later,
+            fields=fields,
             clock=self._clock,
             observer=self._observe,
             side=self.code,

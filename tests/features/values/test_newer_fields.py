@@ -7,6 +7,7 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.identity import slot_of
 from flowactor.machine.notices import RunParked
 from tests.cluster.harness import cluster
 
@@ -14,6 +15,7 @@ pytestmark = pytest.mark.long
 
 RUNS = 40
 CHARGES = []
+ATTEMPTS = []
 
 
 def release(*, has_field):
@@ -27,6 +29,7 @@ def release(*, has_field):
 
     @fa.step(name="charge")
     async def charge(order: Order, seconds: int) -> bool:
+        ATTEMPTS.append(fa.step_info().attempt)
         await trio.sleep(seconds)
         CHARGES.append(getattr(order, "dry_run", False))
         return CHARGES[-1]
@@ -62,6 +65,7 @@ def release(*, has_field):
             await charge(order, 5)
 
     CHARGES.clear()
+    ATTEMPTS.clear()
     app = fa.App([pay, Cart, Till, *[pay_all] * has_field])
     return SimpleNamespace(app=app, order=order, pay=pay, Cart=Cart, Till=Till)
 
@@ -81,6 +85,44 @@ async def test_children_keep_a_new_field(tmp_path, autojump_clock):
     assert CHARGES == [True] * RUNS
 
 
+async def test_the_restart_of_an_old_node_loses_no_field(tmp_path, autojump_clock):
+    """Its process is then the latest, but its code is not."""
+    old = release(has_field=False)
+    async with cluster(tmp_path, old.app) as c:
+        await deploy(c, 1, release(has_field=True).app)
+        await deploy(c, 2, old.app)
+        await c.client(1).execute("pay_all")
+    assert CHARGES == [True] * RUNS
+
+
+@pytest.mark.parametrize("is_rolled_back", [False, True])
+async def test_a_group_without_a_new_node_waits_for_one(tmp_path, autojump_clock, is_rolled_back):
+    """Its children continue once the deploy reaches the group, or no node has the field."""
+    old, new = release(has_field=False), release(has_field=True)
+    async with cluster(tmp_path, old.app, seconds=400) as c:
+        await c.client(1).cluster.configure(failures=1, new_group_after_seconds=0)
+        for _ in range(2):
+            await c.join(old.app)
+        topology = c.node(1).controller.topology
+        await c.until(lambda: len({*topology.slots}) == 2 and not topology.moves)
+        await trio.sleep(10)
+        ours = topology.groups[topology.slots[slot_of("all")]]
+        (theirs,) = (each for each in topology.groups.values() if each is not ours)
+        sender = min({*ours.members} - {*theirs.members})
+        await c.stop(sender)
+        await c.start(sender, app=new.app)
+        await trio.sleep(5)
+        await c.client(sender).start("pay_all", id="all")
+        await trio.sleep(10)
+        early = len(CHARGES)
+        assert 0 < early < RUNS
+        number = sender if is_rolled_back else min(theirs.members)
+        await c.stop(number)
+        await c.start(number, app=old.app if is_rolled_back else new.app)
+        await c.until(lambda: len(CHARGES) == RUNS)
+    assert [True] * early + [not is_rolled_back] * (RUNS - early) == CHARGES
+
+
 async def test_messages_keep_a_new_field(tmp_path, autojump_clock):
     """The new node accepts them, but old nodes own the run and the actor."""
     old, new = release(has_field=False), release(has_field=True)
@@ -96,7 +138,7 @@ async def test_messages_keep_a_new_field(tmp_path, autojump_clock):
 
 
 async def test_a_crash_does_not_hand_a_new_field_to_old_code(tmp_path, autojump_clock):
-    """The run waits for the node that has the field."""
+    """The run waits for the node that has the field, and only the crash ends an attempt."""
     new = release(has_field=True)
     async with cluster(tmp_path, release(has_field=False).app) as c:
         await deploy(c, 1, new.app)
@@ -111,6 +153,7 @@ async def test_a_crash_does_not_hand_a_new_field_to_old_code(tmp_path, autojump_
         await c.start(1)
         await c.client(2).get_handle(run.id).result()
     assert CHARGES == [True]
+    assert ATTEMPTS == [1, 2]
 
 
 async def test_a_message_in_progress_keeps_a_new_field(tmp_path, autojump_clock):
