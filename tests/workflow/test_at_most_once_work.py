@@ -1,5 +1,7 @@
 """Which starts a restored outbox holds back, because they may repeat a single attempt."""
 
+from types import SimpleNamespace
+
 import pytest
 
 import flowactor as fa
@@ -77,6 +79,7 @@ async def unknown_limit(limit: int = 1) -> None:
 @fa.workflow
 async def repeatable_policies() -> None:
     await charge.options(retry=fa.FAIL_ON_ERROR)()
+    await charge.options(retry=None, start_to_close=fa.random().randint(1, 5))()
     await charge.options(retry=fa.RetryPolicy(initial_interval=1))()
     await charge.options(retry=fa.RetryPolicy(maximum_attempts=3))()
     await charge.options(retry=fa.RetryPolicy(maximum_attempts=1, repeats_interrupted=True))()
@@ -87,3 +90,47 @@ def test_a_workflow_may_set_the_single_attempt_where_it_calls_the_step():
     workflows = [named_policy, written_policy, unknown_limit, repeatable_policies]
     work = AtMostOnceWork(fa.App(workflows))
     assert [work.may_include(fa.call(each)) for each in workflows] == [True, True, True, False]
+
+
+@fa.step(retry=SINGLE)
+def payout() -> None: ...
+
+
+class Bank:
+    def __init__(self, step) -> None:
+        self.send = step
+
+
+BANK, SHOP = Bank(payout), Bank(charge)
+SETTINGS = SimpleNamespace(charge=charge.options(retry=SINGLE))
+
+
+async def with_policy(policy) -> None:
+    await charge.options(retry=policy)()
+
+
+async def with_default(step=payout) -> None:
+    await step()
+
+
+@pytest.mark.parametrize(
+    ("call", "is_held"),
+    [
+        (lambda _: BANK.send(), True),
+        (lambda _: SETTINGS.charge(), True),
+        (lambda _: with_default(), True),
+        (lambda _: fa.execute_child("payout"), True),
+        (with_policy, True),
+        (lambda _: SHOP.send(), False),
+    ],
+    ids=["attribute", "namespace", "default", "by name", "argument", "harmless attribute"],
+)
+def test_a_single_attempt_may_be_reached_indirectly(call, is_held):
+    """A policy that only the run can tell counts as a single attempt."""
+
+    @fa.workflow
+    async def order(policy: fa.RetryPolicy) -> None:
+        await call(policy)
+
+    work = AtMostOnceWork(fa.App([order, payout]))
+    assert ("order" in work.types) == is_held
