@@ -101,6 +101,12 @@ class QueueActor(QueueState):
         self.release = release
         self.is_withdrawn = False
         if queue != self.declared or self.queue is None:
+            if self.changed and self.declared is not None:
+                logger.warning(
+                    "queue %s follows its app again: its declaration has changed, which undoes an"
+                    " operator's change",
+                    queue.name,
+                )
             self.declared, self.actors = queue, max(self.actors, queue.shards)
             self.changed = ""
             self.changed_in = -1

@@ -68,6 +68,9 @@ RETRY_SECONDS: Final = 10
 """How often a schedule tries again while it cannot compute its times."""
 _SUPERSEDED: Final = "a later time has come"
 
+_CLOCK_SKEW: Final = dt.timedelta(minutes=1)
+"""The node that declares a schedule may have a clock that is ahead of the actor's."""
+
 
 @dataclass
 class DueTimes:
@@ -134,7 +137,15 @@ class ScheduleActor:
     @signal
     def follow(self, schedule: Schedule, release: int) -> None:
         """Adopt the declaration in force. An operator's change lasts until it is another one."""
-        is_edited = self.declared is None or not has_same_settings(self.declared, schedule)
+        # ``since=datetime.now(UTC)`` differs at each start of a node, but is not an edit.
+        at = now() + _CLOCK_SKEW
+        is_edited = self.declared is None or not has_same_settings(self.declared, schedule, at)
+        if is_edited and self.declared is not None and self.changed_in != -1:
+            logger.warning(
+                "schedule %s follows its app again: its declaration has changed, which undoes an"
+                " operator's change",
+                self.name,
+            )
         if is_edited or self.is_withdrawn or self.changed_in == -1:
             self.changed_in = -1
             self._replace(schedule, paused=False)

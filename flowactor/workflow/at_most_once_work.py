@@ -69,8 +69,9 @@ class AtMostOnceWork:
 
 
 class _ProgramWithData(Program):
-    """Also searches the attributes of the program's objects, the default arguments of its functions,
-    and the children that it starts by name. ``Program`` must not, because replays depend on it.
+    """Also searches the attributes of the program's objects, the default arguments of its
+    functions, and the children that it starts by name. ``Program`` must not, because replays depend
+    on it.
     """
 
     def __init__(self, cls: type, app: App) -> None:

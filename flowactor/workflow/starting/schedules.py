@@ -312,15 +312,19 @@ def with_call(schedule: Schedule, call: Call) -> Schedule:
     return changed
 
 
-def has_same_settings(one: Schedule, other: Schedule) -> bool:
+def has_same_settings(one: Schedule, other: Schedule, at: dt.datetime | None = None) -> bool:
     """True if two declarations differ only in what an upgrade from 0.9.0 has changed, or in the
     order of dicts and cron expressions. That order can differ between processes with the same code.
+
+    A ``since`` that is not after the time ``at`` is ignored, because it no longer affects any run.
     """
-    return _settings(one) == _settings(other)
+    return _settings(one, at) == _settings(other, at)
 
 
-def _settings(schedule: Schedule) -> dict[str, object]:
+def _settings(schedule: Schedule, at: dt.datetime | None) -> dict[str, object]:
     settings = {each.name: getattr(schedule, each.name) for each in fields(Schedule)}
+    if at and schedule.since and schedule.since <= at:
+        settings["since"] = None
     if schedule.has_default_catch_up:
         settings["catch_up"] = CATCH_UP_SECONDS
     settings["cron"] = sorted(schedule.cron)

@@ -1,5 +1,7 @@
 """What the code declares is what runs, without a release number."""
 
+from datetime import UTC, datetime, timedelta
+
 import pytest
 import trio
 
@@ -81,6 +83,29 @@ async def test_an_operators_change_lasts_until_its_own_declaration_changes(
             await c.client(1).schedules.reset("unknown")
         await deploy(c, app(limit=20, a=300, b=100))
         assert (await periods(c), await limit(c)) == ({"a": 300, "b": 100}, 20)
+
+
+@pytest.mark.long
+async def test_a_since_in_the_past_is_no_edit(tmp_path, autojump_clock, caplog):
+    """``since=datetime.now(UTC)`` differs at each start. One in the future is an edit, and the log
+    says what it has undone.
+    """
+
+    def started_now(delay=timedelta(0)):
+        since = datetime.fromtimestamp(c.members[1].clock.now_ns() / 1e9, UTC) + delay
+        schedules = [fa.Schedule(x, fa.call(chore), every=100, since=since) for x in "ab"]
+        return fa.App([chore], name="app", schedules=schedules)
+
+    async with cluster(tmp_path, app(), 1) as c:
+        await deploy(c, started_now())
+        await c.client(1).schedules.put(app(a=70).schedules[0])
+        await c.client(1).schedules.delete("b")
+        await deploy(c, started_now())
+        assert await periods(c) == {"a": 70}
+        assert "undoes an operator's change" not in caplog.text
+        await deploy(c, started_now(timedelta(days=1)))
+        assert await periods(c) == {"a": 100, "b": 100}
+        assert "undoes an operator's change" in caplog.text
 
 
 @fa.workflow
