@@ -23,6 +23,7 @@ from flowactor.levels import (
     FAILURE_HANDLERS,
     GUARDED_RETRIES,
     KEPT_KEYS,
+    REFUSED_MISTAKES,
     REPAIR,
     REPLACED_STEPS,
     RESUMED_STEPS,
@@ -370,7 +371,8 @@ class RunStarted:
     in ISO 8601. After a move to a new version, ``earlier_signals`` are the names of the signals
     that the previous version handled. The new version must not drop those. A child has an
     ``identity`` (see ``call_identities``). ``generation`` counts how often the run has continued.
-    A failure handler gets its argument and its context from ``alert``.
+    A failure handler gets its argument and its context from ``alert``. ``options`` describes the
+    options with which a parent has started a workflow that it does not know (``keywords``).
     """
 
     arguments: StartInput
@@ -382,6 +384,7 @@ class RunStarted:
     identity: NotPayload = since(STABLE_KEYS, default=b"", eq=False)
     generation: int = since(STABLE_KEYS, default=0, eq=False)
     alert: Alert | None = since(FAILURE_HANDLERS, default=None)
+    options: str = since(REFUSED_MISTAKES, default="", eq=False)
 
 
 @record(11)

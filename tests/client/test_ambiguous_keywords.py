@@ -2,10 +2,12 @@
 
 # ruff: noqa: A002
 
+import re
 from datetime import timedelta
 from functools import partial
 
 import pytest
+import trio
 
 import flowactor as fa
 from flowactor.workflow import definition_of
@@ -153,3 +155,76 @@ def test_runs_of_level_12_keep_their_rule():
     with pytest.raises(TypeError, match=BOTH):
         Driver(caller, "child", level=12).result()
     assert Driver(caller, "child with an argument", level=12).status == "running"
+
+
+@fa.workflow
+class Inbox:
+    async def run(self) -> None:
+        await fa.sleep(3600)
+
+    @fa.signal
+    def mute(self, id: str = "all") -> None: ...
+
+    @fa.update
+    def resend(self, id: str = "all", timeout: float = 5) -> str:
+        return id
+
+
+async def test_a_node_checks_a_message_by_name(tmp_path, autojump_clock):
+    """That holds for actors, for runs, and for a message that starts its run."""
+    async with cluster(tmp_path, fa.App([Inbox, Mailer]), 1) as c:
+        client = c.client(1)
+        for receiver, options in (
+            (client.get_actor(Mailer, "a"), {}),
+            (await client.start(Inbox.run), {}),
+            (client.get_handle("new"), {"start": fa.call(Inbox.run)}),
+        ):
+            for call in (
+                partial(receiver.signal, "mute", id="ann"),
+                partial(receiver.update, "resend", id="ann"),
+                partial(receiver.update, "resend", "ann", timeout=9),
+            ):
+                with pytest.raises(fa.InvalidInput, match=BOTH):
+                    await call(**options)
+            await receiver.signal("mute", "ann", id="first", **options)
+            assert await receiver.update("resend", "ann", id="second", **options) == "ann"
+
+
+@fa.workflow
+async def by_name(kind: str, arguments: list[str | None]) -> object:
+    if kind == "child":
+        return await fa.execute_child("remind_all", *arguments, id="acme")
+    if kind == "call":
+        return await fa.execute_child(fa.call("remind_all", *arguments, timeout=9), id="acme")
+    mailer = fa.get_actor(Mailer, "a")
+    if kind == "signal":
+        return await mailer.signal("mute", *arguments, id="ann")
+    return await mailer.update("resend", *arguments, id="ann")
+
+
+@pytest.mark.parametrize(
+    ("kind", "arguments", "result"),
+    [
+        ("child", ["bob"], "bob 30"),
+        ("call", ["bob", None], "bob None"),
+        ("signal", ["bob"], None),
+        ("update", ["bob"], "bob"),
+    ],
+)
+@pytest.mark.parametrize("is_ambiguous", [True, False])
+async def test_the_calls_of_a_run_by_name(
+    tmp_path, autojump_clock, monkeypatch, kind, arguments, result, is_ambiguous
+):
+    """A message parks its sender. A child whose workflow the parent has not imported is parked."""
+    monkeypatch.setattr(keywords, "imported_definitions", lambda _: [])
+    async with cluster(tmp_path, fa.App([by_name, remind_all, Mailer]), 1) as c:
+        run = await c.client(1).start(by_name, kind, [] if is_ambiguous else arguments)
+        if not is_ambiguous:
+            assert await run.result() == result
+            return
+        await trio.sleep(5)
+        view = await (
+            c.client(1).get_handle("acme") if kind in ("child", "call") else run
+        ).describe()
+        assert view.status is fa.RunStatus.PARKED
+        assert re.search(BOTH, view.reason)

@@ -16,6 +16,7 @@ from flowactor.client.calls.start_policy import StartOptions
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
 from flowactor.identity import NodeId, RunId, repeatable_run_id
+from flowactor.levels import REFUSED_MISTAKES
 from flowactor.limits import LEVEL
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
@@ -31,6 +32,7 @@ from flowactor.workflow import (
     handler_of,
 )
 from flowactor.workflow.engine.context import ACTIVE
+from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.functions import InlineCall, Startable
 from flowactor.workflow.namesakes import description_of_start
 from flowactor.workflow.starting.calls import (
@@ -109,7 +111,7 @@ def _checked_call(
 
 def with_described_options(given: Call, args: tuple[Any, ...], options: Mapping[str, Any]) -> Call:
     """Let the node check the options of a start by name, since only it may know the parameters."""
-    if ACTIVE.scheduler is not None:  # no node receives a request for a child
+    if not has_level(REFUSED_MISTAKES):  # an older run may have recorded the call without them
         return given
     return evolve(given, declared=describe_options(args, options))
 
@@ -220,7 +222,9 @@ def handler_call(
     """
     check_handler_keywords(kind, handler, args, **options)
     if isinstance(handler, str):
-        return _untyped(handler, args, f"arguments of {kind.value} {handler}")
+        by_name = _untyped(handler, args, f"arguments of {kind.value} {handler}")
+        given = {name: value for name, value in options.items() if value is not None}
+        return evolve(by_name, declared=describe_options(args, given)) if given else by_name
     found = handler_of(handler, kind)
     arguments = attach_context(payloads.for_request(found.signature.encode, args, {}))
     return Call(found.name, arguments, found.signature.returns)

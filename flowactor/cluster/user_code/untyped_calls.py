@@ -30,16 +30,19 @@ from flowactor.codec.changes.classes import collecting_doubts
 from flowactor.codec.changes.descriptions import description_of
 from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.changes.envelope import without_descriptions
-from flowactor.codec.payloads.api import with_parameters
+from flowactor.codec.payloads.api import wire_form, with_parameters
 from flowactor.errors import FlowactorError, InvalidInput
 from flowactor.identity import ACTOR_VERSION, actor_of
 from flowactor.levels import COMPLETED_CALLS
 from flowactor.limits import FILLED_BYTES_MAX
 from flowactor.machine import Machine
 from flowactor.machine.commands import Command, Send
-from flowactor.machine.messages.kinds import Postpone, SendSignal, StartChild
+from flowactor.machine.messages.kinds import Postpone, SendSignal, SendUpdate, StartChild
 from flowactor.machine.values.input_digests import input_digest
 from flowactor.workflow import App, Signature, WorkflowDefinition
+from flowactor.workflow.engine import call_sites
+from flowactor.workflow.engine.interpreter import RefusedCall
+from flowactor.workflow.starting.keywords import describe_options, problem_with_options
 
 
 class Receivers:
@@ -129,6 +132,22 @@ def completed(commands: Iterable[Command], receivers: Receivers | None) -> tuple
             message = evolve(message, arguments=named)
         result.append(evolve(command, message=message, given=recorded_original))
     return tuple(result)
+
+
+def check_options(commands: Iterable[Command], receivers: Receivers) -> None:
+    """Raise ``RefusedCall`` if the ``id`` of a message by name may be meant as an argument
+    (``workflow.starting.keywords``).
+    """
+    for command in commands:
+        if not (isinstance(command, Send) and command.given):
+            continue
+        if not isinstance(message := command.message, SendSignal | SendUpdate):
+            continue
+        if message.id and (signature := receivers.signature_of(command)):
+            options = describe_options(tuple(wire_form(command.given)), {"id": message.id})
+            if problem := problem_with_options(signature, message.name, options, "call"):
+                site = call_sites.described(command.site)
+                raise RefusedCall(f"{site}: {problem}" if site else problem)
 
 
 def with_misfits(commands: Iterable[Command], receivers: Receivers) -> tuple[Command, ...]:

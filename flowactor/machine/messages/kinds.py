@@ -23,6 +23,7 @@ from flowactor.levels import (
     FORK_STATUSES,
     KEY_LIMITS,
     MESSAGES,
+    REFUSED_MISTAKES,
     REPAIRED_ANCESTORS,
     REPEATABLE_SIGNALS,
     STABLE_KEYS,
@@ -134,10 +135,14 @@ class StartChild:
     holders: tuple[SlotHolder, ...] = since(CHILDREN_IN_TURN, default=())
     # True if the child works for the failure handler, so its own failure starts no alert.
     of_alert: bool = since(FAILURE_HANDLERS, default=False)
+    # As in ``RunStarted``. A replay does not compare it, because it depends on the node's imports.
+    options: str = since(REFUSED_MISTAKES, default="", eq=False)
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
+        if self.options:
+            return REFUSED_MISTAKES
         is_plain = self.if_closed is IfTaken.BY_INPUT and self.rerun is None and not self.digest
         return MESSAGES if is_plain else CHILD_IDS_REUSED
 

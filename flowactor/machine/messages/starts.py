@@ -82,7 +82,13 @@ def start_child(state: MachineState, parent: Address, send: Send, start: StartCh
         filing=with_attributes(start.filing, send.attributes),
         policy=StartPolicy(IfTaken.BY_INPUT, IfTaken.REPLACE, start.delay_ns, start.place),
         digest=start.digest,
-    ).apply(state, time_of_new_run(parent.workflow_id, send.target, live.level), cause, start.turn)
+    ).apply(
+        state,
+        time_of_new_run(parent.workflow_id, send.target, live.level),
+        cause,
+        start.turn,
+        options=start.options,
+    )
     if not isinstance(reply, Rejected):
         live.outbox.relations.set_parent((slot_of(send.target), run_id), parent)
         if run_id in live.open:

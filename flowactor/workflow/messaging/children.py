@@ -56,6 +56,7 @@ from flowactor.workflow.starting.calls import Call, RunOptions
 from flowactor.workflow.starting.checks import checked_seconds
 from flowactor.workflow.starting.keywords import (
     check_keywords,
+    options_for_child,
 )
 from flowactor.workflow.steps.stopped_calls import OPEN_SAGAS, StoppedChild
 
@@ -267,6 +268,7 @@ def _start_of(
         on_end=_on_end(what, options.get("on_end")),
         delay_ns=_delay_ns(options.get("delay") or 0, level),
         if_closed=_if_closed(options.get("if_closed")),
+        options=options_for_child(workflow, args, options),
     )
 
 

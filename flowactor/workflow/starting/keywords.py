@@ -7,8 +7,10 @@ accepted only if it cannot have been meant for the parameter, or if that makes n
 In workflow code, the run is parked instead of getting an error. A deploy can add such a parameter
 to another workflow, and the history of its callers must still replay.
 
-A client may know a workflow only by its name. It then *describes* the options that it was given,
-and the node that has the workflow applies the same rule.
+A client may know a workflow or a handler only by its name. It then *describes* the options that it
+was given, and the node that has the code applies the same rule. A parent does likewise for a child
+whose workflow it has not imported, and the child is parked. If a run sends a message by name, the
+run's owner checks it (``user_code.untyped_calls``).
 """
 
 import json
@@ -22,6 +24,7 @@ from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
 from flowactor.levels import AMBIGUOUS_KEYWORDS, REFUSED_MISTAKES
 from flowactor.workflow.definition import (
+    HandlerDefinition,
     HandlerKind,
     WorkflowDefinition,
     definition_of,
@@ -32,7 +35,7 @@ from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.engine.signatures import Signature
-from flowactor.workflow.starting.calls import Call
+from flowactor.workflow.starting.calls import Call, describes_options
 
 T = TypeVar("T")
 
@@ -109,7 +112,7 @@ def check_call_keywords(
 
 
 def describe_options(args: tuple[Any, ...], options: Mapping[str, Any]) -> str:
-    """Describe a start by name as the JSON ``[NUMBER OF ARGUMENTS, {OPTION: VALUE}]``. Return an
+    """Describe a call by name as the JSON ``[NUMBER OF ARGUMENTS, {OPTION: VALUE}]``. Return an
     empty string if it has no option that a parameter could take.
     """
     described: dict[str, object] = {}
@@ -129,8 +132,45 @@ def check_described_options(definition: WorkflowDefinition, description: str) ->
     Raises:
         InvalidInput: an option may be meant as an argument.
     """
-    if name := _swallowed(definition.run, *_read_options(description)):
-        raise InvalidInput(_explained(name, definition.name, "start"))
+    if problem := problem_with_options(definition.run, definition.name, description, "start"):
+        raise InvalidInput(problem)
+
+
+def check_described_handler_options(handler: HandlerDefinition, description: str) -> None:
+    """Like ``check_described_options``, for a signal or an update."""
+    if problem := problem_with_options(handler.signature, handler.name, description, "call"):
+        raise InvalidInput(problem)
+
+
+def problem_with_options(signature: Signature, function: str, description: str, what: str) -> str:
+    """Explain which of the described options may be meant for a parameter, or return "".
+
+    Raises:
+        InvalidInput: the description is malformed.
+    """
+    name = _swallowed(signature, *_read_options(description)) if description else ""
+    return _explained(name, function, what) if name else ""
+
+
+def options_for_child(workflow: Any, args: tuple[Any, ...], options: Mapping[str, Any]) -> str:
+    """Describe the options that only the child's node can check, or return ""."""
+    if not has_level(REFUSED_MISTAKES):
+        return ""
+    if isinstance(workflow, Call):
+        name, description = workflow.name, workflow.declared
+    elif isinstance(workflow, str):
+        name, description = workflow, describe_options(args, options)
+    else:
+        return ""
+    return description if describes_options(description) and not imported_definitions(name) else ""
+
+
+def refuse_options_of_parent(definition: WorkflowDefinition, description: str) -> None:
+    """Park a child if its parent may have meant one of the described options as an argument."""
+    if problem := problem_with_options(definition.run, definition.name, description, "start"):
+        ACTIVE.scheduler.refuse(
+            f"in the parent's call, {problem}. Unless you rename the parameter, terminate this run"
+        )
 
 
 def _read_options(description: str) -> tuple[int, dict[str, object]]:
