@@ -82,7 +82,6 @@ class GroupRuntime:
         lease_seconds: float,
         level: Callable[[], CommonLevel],
         cluster: Callable[[], tuple[str, str]],
-        fields: FieldsElsewhere,
         version: str,
         clock: Clock,
         observer: Observer,
@@ -109,10 +108,8 @@ class GroupRuntime:
         self._news: Final = OldEventFilter(group, node, incarnation, observer)
         shared = (runner, calls, clock, self._news, code, receivers)
         make = _actor_factory(group, app, node, incarnation, *shared)
-        young = YoungRuns(node, app, clock, warm_seconds)
-        self.run_actors: Final = self._actors(
-            replica, node, make, app, calls, idle, young, code, fields
-        )
+        parts = (make, app, calls, idle, YoungRuns(node, app, clock, warm_seconds), code)
+        self.run_actors: Final = self._actors(replica, node, others, *parts)
         self.leases: Final = OwnerLeases(
             group,
             node=node,
@@ -168,13 +165,13 @@ class GroupRuntime:
         self,
         replica: Replica,
         node: NodeId,
+        others: RoutedGroups,
         make: Callable[[RunId, FieldsElsewhere], RunActor],
         app: App,
         calls: TrackedCalls,
         idle: IdleRuns,
         young: YoungRuns,
         code: UserCode,
-        fields: FieldsElsewhere,
     ) -> RunActors:
         budget = idle.check_budget
         return RunActors(
@@ -186,7 +183,7 @@ class GroupRuntime:
             variables=self.variables,
             observer=self._news,
             calls=calls,
-            fields=fields,
+            fields=FieldsElsewhere(node, self.group, others.fields),
             free_slot=self._runner.free_slot,
             idle=idle,
             young=young,

@@ -89,7 +89,7 @@ def _import_built_in(key: tuple[str, int]) -> WorkflowDefinition | None:
 def _declared_values(values: object) -> tuple[type, ...]:
     is_list = isinstance(values, Iterable) and not isinstance(values, type)
     # ``[None]`` makes anything other than a list fail the check below.
-    classes = list(values) if is_list else [None]  # type: ignore[call-overload]
+    classes: list[Any] = list(values) if is_list else [None]  # type: ignore[call-overload]
     if not all(isinstance(cls, type) for cls in classes):
         raise ConfigurationError(
             f"App: values is {values!r:.80}, but it must be a list of classes: write values=[Order]"

@@ -54,9 +54,9 @@ def _hints_in(definition: WorkflowDefinition) -> Iterator[Any]:
             if program.owns(item.__module__) and has_fields(item):
                 yield item
         elif _is_ours(type(item)):  # a step or a task has the user's function
-            function = getattr(item, "__dict__", {}).get("function")
-            if function is not None and program.owns(getattr(function, "__module__", None)):
-                yield from hints_of(function)
+            body = getattr(item, "__dict__", {}).get("function")
+            if body is not None and program.owns(getattr(body, "__module__", None)):
+                yield from hints_of(body)
 
 
 def _checksums(hints: list[Any]) -> Iterator[int]:

@@ -16,7 +16,7 @@ promises it waits for, so the simulator can also drive it without Trio.
 """
 
 from collections import Counter
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
@@ -26,11 +26,12 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.concurrency import MailboxClosed, Promise
 from flowactor.errors import FlowactorError, Unavailable
-from flowactor.identity import GroupId, SessionId, Slot
+from flowactor.identity import GroupId, NodeId, SessionId, Slot
 from flowactor.limits import DELIVER_SECONDS
 from flowactor.machine.messages.deliveries import Route
 from flowactor.machine.messages.operations import Deliver, Delivered, Delivery, Settle
 from flowactor.machine.notices import MessageSent, Notice
+from flowactor.machine.owners.new_fields import NodeFields
 from flowactor.machine.replies import Rejected
 from flowactor.placement.state import Topology
 from flowactor.protocol.peers import Peers
@@ -194,6 +195,10 @@ class RoutedGroups:
         """Return the group that serves a hash slot by this node's topology, or 0 if unknown."""
         slots = self._topology().slots
         return slots[slot] if slots else GroupId(0)
+
+    def fields(self) -> Mapping[NodeId, NodeFields]:
+        """The fields of the nodes of all groups, by this node's topology."""
+        return self._topology().fields
 
     def deliver(self, group: GroupId, operation: Deliver) -> Promise[Delivered]:
         """Send the operation in a task. The promise is settled within ``DELIVER_SECONDS``."""

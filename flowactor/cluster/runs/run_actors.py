@@ -98,6 +98,7 @@ class RunActors:
         check: replays the dormant runs after a deploy.
         free_slot: frees the queue slot of an attempt that a run of this node has given up.
         calls: knows the runs that must not start yet.
+        fields: knows the new fields of other nodes. By default, only the group's voters count.
     """
 
     def __init__(

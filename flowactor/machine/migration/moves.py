@@ -43,8 +43,9 @@ Some state belongs to a group rather than to a slot. A new group gets it in thes
 
 - ``declarations`` of queues and schedules are copied last, in every move (``Declarations.adopt``).
 - ``sessions`` and ``session_replies`` are copied as described above.
-- ``nodes``, ``apps``, ``retentions``, ``failure_handlers`` and ``full_disks`` describe the group's
-  own members, which report them. The source sends no page before a member has reported its app.
+- ``nodes``, ``node_fields``, ``apps``, ``retentions``, ``failure_handlers`` and ``full_disks``
+  describe the group's own members, which report them. The source sends no page before a member has
+  reported its app.
 - ``meta`` and ``level`` have the group's clock and level. Its leader sets both, and pages wait for
   the level too.
 - ``task_patterns`` start empty. Its members declare them as they execute tasks.

@@ -32,7 +32,7 @@ from flowactor.workflow.definition import (
     imported_definitions,
 )
 from flowactor.workflow.engine import call_sites
-from flowactor.workflow.engine.context import ACTIVE
+from flowactor.workflow.engine.context import ACTIVE, current
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.starting.calls import Call, describes_options
@@ -168,7 +168,7 @@ def options_for_child(workflow: Any, args: tuple[Any, ...], options: Mapping[str
 def refuse_options_of_parent(definition: WorkflowDefinition, description: str) -> None:
     """Park a child if its parent may have meant one of the described options as an argument."""
     if problem := problem_with_options(definition.run, definition.name, description, "start"):
-        ACTIVE.scheduler.refuse(
+        current("a child's start").refuse(
             f"in the parent's call, {problem}. Unless you rename the parameter, terminate this run"
         )
 

@@ -29,34 +29,8 @@ CHANGES = 8
 WAYS = ("input", "signal", "result", "step", "update", "query", "closed query", "state")
 
 
-def release(ledger, *, has_field):
-    """Return one version of the code. Only the version with the field can make an order."""
-    fields = [("label", str), *[("dry_run", bool, False)] * has_field]
-    Order = dataclasses.make_dataclass("Order", fields)  # noqa: N806
-    Order.__module__ = __name__
-
-    @fa.step(name="charge")
-    async def charge(order: Order) -> None:
-        ledger.append((order.label, getattr(order, "dry_run", False)))
-
-    @fa.step(name="load")
-    async def load(label: str) -> Order:
-        # What old code makes has never had the field, so it is not charged.
-        return Order(label, True) if has_field else Order("")
-
-    @fa.workflow(name="pay")
-    async def pay(order: Order) -> None:
-        await charge(order)
-
-    @fa.workflow(name="quote")
-    async def quote(label: str) -> Order:
-        return Order(label, True)
-
-    @fa.actor(name="Desk")
-    class Desk:
-        @fa.update
-        def quote(self, label: str) -> Order:
-            return Order(label, True)
+def holders(Order, charge):  # noqa: N803
+    """Return an actor and a workflow that keep an order, and show it to queries."""
 
     @fa.actor(name="Basket", idle=1)
     class Basket:
@@ -86,6 +60,40 @@ def release(ledger, *, has_field):
         @fa.query
         def content(self) -> Order:
             return self.order
+
+    return Basket, Cart
+
+
+def release(ledger, *, has_field):
+    """Return one version of the code. Only the version with the field can make an order."""
+    fields = [("label", str), *[("dry_run", bool, False)] * has_field]
+    Order = dataclasses.make_dataclass("Order", fields)  # noqa: N806
+    Order.__module__ = __name__
+
+    @fa.step(name="charge")
+    async def charge(order: Order) -> None:
+        ledger.append((order.label, getattr(order, "dry_run", False)))
+
+    @fa.step(name="load")
+    async def load(label: str) -> Order:
+        # What old code makes has never had the field, so it is not charged.
+        return Order(label, True) if has_field else Order("")
+
+    @fa.workflow(name="pay")
+    async def pay(order: Order) -> None:
+        await charge(order)
+
+    @fa.workflow(name="quote")
+    async def quote(label: str) -> Order:
+        return Order(label, True)
+
+    @fa.actor(name="Desk")
+    class Desk:
+        @fa.update
+        def quote(self, label: str) -> Order:
+            return Order(label, True)
+
+    Basket, Cart = holders(Order, charge)  # noqa: N806
 
     @fa.workflow(name="buy")
     async def buy(way: str, label: str) -> None:
