@@ -97,6 +97,16 @@ def drain_uses_up_a_compensation(original: Original, live: Any, run: Any) -> boo
     return False
 
 
+@mutant(
+    run_timeouts._awaits_node,
+    rule="timeout_allows_cleanup",
+    test="tests/cluster/runs/test_cleanup.py::test_a_restored_run_cleans_up_at_its_timeout",
+)
+def restore_skips_cleanup(original: Original, run: Any) -> bool:
+    """A restored run times out before a node has its code, and so does not clean up."""
+    return False
+
+
 @mutant(run_timeouts.is_timing_out, rule="timeout_allows_cleanup", workload=LATE_SIGNAL)
 def timed_out_run_takes_the_next_signal(original: Original, live: Any, run: Any) -> bool:
     """A signal with a start is lost in a run that is only cleaning up."""

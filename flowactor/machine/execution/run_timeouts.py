@@ -2,10 +2,12 @@
 
 At its deadline, the run is cancelled and gets a second deadline. It closes as ``timed_out`` when
 its code ends, whatever the outcome is, or else at the second deadline. A run that has nothing to
-clean up, or whose code cannot run, closes at once. So does a run that began below level 13.
+clean up, or that is paused or parked, closes at once. So does a run that began below level 13.
+The exception is a run that is parked only until a node has its code, as all are after a restore.
 
 If the second deadline is noticed late, the cluster was down, and the run gets its time again. The
-same holds if its owner has left its events or steps waiting, as the only node does while it drains.
+same holds if no node has its code, or if its owner has left its events or steps waiting, as the
+only node does while it drains.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -23,7 +25,7 @@ from flowactor.limits import (
 from flowactor.machine.events import CancelRequested, RunEvent, TimerFired
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.run_records import ResidentTable
-from flowactor.machine.state import RunState, StepState
+from flowactor.machine.state import Parking, RunState, StepState
 
 if TYPE_CHECKING:
     from flowactor.machine.live_state import LiveState
@@ -77,16 +79,25 @@ def close_if_timed_out(live: "LiveState", run: RunState) -> bool:
 
 def _reach_second_deadline(live: "LiveState", run: RunState, timing_out: TimingOut) -> None:
     is_late = live.clock_ns - run.deadline_ns > CLEANUP_OUTAGE_SECONDS * NANOSECONDS
-    is_held = bool(run.owner) and (
-        _has_steps_in_drain(live, run)
-        or any(_is_held_back(live, run, each) for each in run.inbox.values())
-    )
+    is_held = _awaits_node(run) or _is_held_by_owner(live, run)
     has_lost_time = is_late or is_held or timing_out.was_held
     if has_lost_time and timing_out.renewals < CLEANUP_RENEWALS_MAX and _can_clean_up(live, run):
         _allow_cleanup(live, run, TimingOut(timing_out.reason, timing_out.renewals + 1, is_held))
     else:
         reason = f"{timing_out.reason}, and its cleanup did not finish in time"
         live.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
+
+
+def _awaits_node(run: RunState) -> bool:
+    """True if the run continues by itself as soon as a node has its code."""
+    return run.parking is Parking.NO_NODE
+
+
+def _is_held_by_owner(live: "LiveState", run: RunState) -> bool:
+    return bool(run.owner) and (
+        _has_steps_in_drain(live, run)
+        or any(_is_held_back(live, run, each) for each in run.inbox.values())
+    )
 
 
 def _has_steps_in_drain(live: "LiveState", run: RunState) -> bool:
@@ -109,7 +120,7 @@ def _allow_cleanup(live: "LiveState", run: RunState, timing_out: TimingOut) -> N
 def _can_clean_up(live: "LiveState", run: RunState) -> bool:
     if live.level < TIMEOUT_CLEANUP or not run.position:
         return False
-    if run.status is not RunStatus.RUNNING or live.hold_of(run.run_id):
+    if not (run.status is RunStatus.RUNNING or _awaits_node(run)) or live.hold_of(run.run_id):
         return False
     if any(step.command.is_job for step in run.steps.values()):
         return False  # the step is all of its code

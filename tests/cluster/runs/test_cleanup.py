@@ -5,7 +5,10 @@ import trio
 
 import flowactor as fa
 from flowactor.limits import NANOSECONDS
-from tests.cluster.harness import OUTSIDE, cluster
+from flowactor.stores import MemoryStore
+from flowactor.transport.memory import MemoryNetwork
+from tests.backups.restoring import new_node, restore
+from tests.cluster.harness import OUTSIDE, InlineDisk, cluster
 
 
 def effects() -> list[str]:
@@ -168,6 +171,30 @@ async def test_the_cleanup_of_a_timeout_survives_a_restart(tmp_path, autojump_cl
         ended = await c.client(1).get_handle("order").wait()
         assert (ended.status.value, effects()) == ("timed_out", ["charge", "refund"])
         await c.converge()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("seconds_without_code", "done"),
+    [(0, ["charge", "refund"]), (200, ["charge", "refund"]), (900, ["charge"])],
+)
+async def test_a_restored_run_cleans_up_at_its_timeout(
+    tmp_path, autojump_clock, seconds_without_code, done
+):
+    """It is parked until a node has its code, and waits a limited time for such a node."""
+    store = MemoryStore()
+    async with cluster(tmp_path, APP, 1) as c:
+        await c.client(1).start(order, "plain", id="order", timeout=30)
+        await trio.sleep(3)
+        backup = await c.client(1).backup(store)
+    await trio.sleep(100)
+    restore(store, backup, InlineDisk(tmp_path / "1"))
+    if seconds_without_code:
+        async with new_node(MemoryNetwork(), tmp_path, 1, fa.App([])):
+            await trio.sleep(seconds_without_code)
+    async with new_node(MemoryNetwork(), tmp_path, 1, APP) as node:
+        ended = await node.client.get_handle("order").wait()
+        assert (ended.status.value, effects()) == ("timed_out", done)
 
 
 @pytest.mark.long
