@@ -10,7 +10,8 @@ and are then retried in bulk. An agent answers tickets with parallel tools, one 
 Every few minutes, a rolling deploy brings a new release of the site. It is not an outage, so it
 must not repeat any step. Every other deploy signals all processes of a server, as systemd does.
 Tasks have their own options, and a periodic task hangs in a process. Many trials sleep throughout
-the soak. One of them is woken every few seconds.
+the soak. One of them is woken every few seconds. The first deploy adds the tasks of a service that
+has SQLAlchemy instead of Django (``soaks/billing.py``).
 
 With ``--upgrade-from``, everything starts on that release. The machines are upgraded one by one,
 and then the site. Each of these restarts meets a burst, and the mixed clusters get faults too.
@@ -20,11 +21,11 @@ minute, a line shows the memory and the disk space in use. A wrong result is pri
 the soak continues. The exit code is then 1, and the logs and the data are kept.
 
 Progress is judged too. A probe task goes through the outbox every two seconds, and must never wait
-for more than 30. An order may take longer only behind a burst. Each such period is listed at the
-end, with what happened during it.
+for more than 30. An order or a bill may take longer only behind a burst. Each such period is listed
+at the end, with what happened during it.
 
     sudo apt-get install postgresql
-    pip install -e '.[pydantic-ai]' 'django>=6' 'psycopg[binary]' 'gunicorn>=26'
+    pip install -e '.[pydantic-ai,sqlalchemy]' 'django>=6' 'psycopg[binary]' 'gunicorn>=26'
 
     python benchmarks/bench_deployment.py [--minutes 60] [--rate 1] [--upgrade-from 0.9.0]
 """
@@ -80,7 +81,8 @@ class Deployment(Soak):
         *ports, self.port, postgres = free_ports(10)
         self.addresses = [f"127.0.0.1:{port}" for port in ports[::2]]
         """Clients know all four, although only three machines run for most of the time."""
-        os.environ.update(SOAK_NODES=",".join(self.addresses), SOAK_POSTGRES=str(postgres))
+        nodes = ",".join(self.addresses)
+        os.environ.update(SOAK_NODES=nodes, FLOWACTOR_CONNECT=nodes, SOAK_POSTGRES=str(postgres))
         is_old = bool(options.upgrade_from)
         gunicorn = ("-m", "gunicorn", f"--bind=127.0.0.1:{self.port}", "--no-control-socket")
         self.site = Server("site", (*gunicorn, "--workers=2", "soaks.django_site"), is_old=is_old)
@@ -102,8 +104,10 @@ class Deployment(Soak):
     async def sql(self, statement: str, *values: object) -> list[tuple]:
         def execute() -> list[tuple]:
             server = {"host": "127.0.0.1", "port": self.database.port}
-            with psycopg.connect(**server, user="postgres", password="benchmark") as connection:  # noqa: S106
-                return connection.execute(statement, values).fetchall()
+            login = {"user": "postgres", "password": "benchmark"}
+            with psycopg.connect(**server, **login, autocommit=True) as connection:
+                cursor = connection.execute(statement, values)
+                return cursor.fetchall() if cursor.description else []
 
         return await insist(lambda: asyncio.to_thread(execute), psycopg.OperationalError)
 
@@ -274,11 +278,11 @@ class Deployment(Soak):
     # -- faults -----------------------------------------------------------------------------------
 
     async def kill_one(self, kind: str) -> None:
-        if kind == "freeze" and not any(machine.is_old for machine in self.machines):
+        if kind == "freeze":
             await self.freeze_one()
             return
-        if kind in ("process", "machine", "freeze"):  # a frozen 0.8.0 can block the outbox
-            await super().kill_one("machine" if kind == "freeze" else kind)
+        if kind in ("process", "machine"):
+            await super().kill_one(kind)
             return
         choice, down_seconds = self.random.choice((1, 2)), self.random.choice((0.5, 3, 15))
         await self.await_step([pid for machine in self.machines for pid in machine.pids()])
@@ -342,6 +346,8 @@ class Deployment(Soak):
         with self.checking("the periodic task"):
             await insist(self.check_reports, NotYetError)
         self.counts["deploys"] += 1
+        if self.counts["deploys"] == 1:
+            self.tasks.create_task(self.bills.keep_billing())
 
     async def kill_and_deploy(self, minutes: float) -> None:
         end = time.monotonic() + 60 * minutes
@@ -421,6 +427,7 @@ class Deployment(Soak):
         if count := len(await self.failed()):
             await self.repair(len(self.sales))
             raise NotYetError(f"{count} runs have failed")
+        self.bills.check_drained()
         await self.check_effects(self.unfinished())
         if sales := self.unfinished():
             raise NotYetError(f"{len(sales)} orders lack effects: {sales[:5]}")
@@ -436,6 +443,8 @@ class Deployment(Soak):
                 self.wrong(text)
         for text in wrong_tools(ledger, self.tickets, self.outages):
             self.wrong(text)
+        for text in self.bills.wrong_effects(ledger):
+            self.wrong(text)
         for name, peak, bound in peaks(ledger):
             (self.wrong if peak > bound else self.say)(f"{name}: {peak}, at most {bound}")
 
@@ -448,6 +457,7 @@ class Deployment(Soak):
         self.report_stalls("probes", probes, [])
         orders = [(x.placed, x.finished) for x in self.sales if not x.waits_for_repair]
         self.report_stalls("orders", orders, self.bursts)
+        self.report_stalls("tasks of the billing service", self.bills.waits(), self.bursts)
 
     def report_stalls(self, work: str, waits: Spans, bursts: list[float]) -> None:
         for stall in stalls(waits):
@@ -467,6 +477,10 @@ class Deployment(Soak):
         await python("-m", "soaks.manage", "migrate", is_old=self.site.is_old)
         create_tables = "from soaks.django_site import create_tables; create_tables()"
         await python("-c", create_tables, is_old=self.site.is_old)
+        await self.sql("CREATE DATABASE billing")
+        from soaks.bills import Bills  # its engine needs the port in the environment
+
+        self.bills = Bills(self)
         for server in self.servers:
             server.start()
         async with connected(",".join(self.addresses)) as self.client:

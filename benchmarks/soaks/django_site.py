@@ -1,9 +1,10 @@
-"""The Django site of ``bench_deployment.py``. It runs on 0.8.0 and later.
+"""The Django site of ``bench_deployment.py``. It also runs on the previous release.
 
 Transactional steps and tasks insert an ``Effect``, and plain ones append to the ledger. No
 constraint hides a duplicate, or an effect of an order that was rolled back.
 
-Each deploy raises ``RELEASE``, which edits a schedule. The first deploy also patches ``Trial``.
+Each deploy raises ``RELEASE``, which edits a schedule. The first deploy also patches ``Trial``,
+and adds the tasks of ``billing``.
 """
 
 import os

@@ -42,6 +42,10 @@ class Tool(IntEnum):
     REFUND, NOTIFY = range(len(Stage), len(Stage) + 2)
 
 
+BILL_NOTICE = len(Stage) + len(Tool)
+"""The stage of the billing service's notices in the ledger."""
+
+
 def fix_below(number: int) -> None:
     """Switch on the fix for the orders before this one. The size of a file is its switch."""
     with (FOLDER / "fixed").open("ab") as file:

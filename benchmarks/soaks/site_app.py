@@ -15,7 +15,7 @@ from flowactor.ext.django import make_app
 from flowactor.ext.pydantic_ai import Durable, agent_workflow
 from soaks import django_site as site
 from soaks.ledger import in_ledger
-from soaks.orders import Tool
+from soaks.orders import FIRST_RELEASE, Tool
 
 
 def script(messages: list[ModelMessage], _: AgentInfo) -> ModelResponse:
@@ -58,9 +58,16 @@ async def lifespan() -> AsyncIterator[ThreadPoolExecutor]:
         yield pool
 
 
+has_billing = site.RELEASE > FIRST_RELEASE
+if has_billing:
+    from soaks import billing
+
 app = make_app(
     [site.Checkout, site.Trial, site.visit, agent_workflow(agent)],
     queues=[site.CHECKOUTS, site.CARRIER],
     retention=site.RETENTION,
     lifespan=lifespan,
+    **({"databases": [billing.db]} if has_billing else {}),
 )
+if has_billing:
+    billing.Service(app)
