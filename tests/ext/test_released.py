@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.released.opening import DATA
-from tests.released.releases import archive_of
+from tests.released.releases import archive_of, formats_from
 from tests.released.surface import stored
 from tests.released.surface.integrations import RELEASES, breaks, pinned
 
@@ -77,7 +77,7 @@ def test_long_conversations_of_format_8_continue(tmp_path):
     assert continued(8, tmp_path, "script_v8.py") == ["then " * 10 + "now"] * 2
 
 
-@pytest.mark.parametrize("data_format", [9, 10, 11, 12])
+@pytest.mark.parametrize("data_format", formats_from(9))
 def test_a_script_takes_a_decision(data_format, tmp_path, monkeypatch):
     """It has repaired the call for Bob, and has stopped to ask about the call for Dan."""
     monkeypatch.setenv("FLOWACTOR_RETRY", "reuse")
@@ -85,24 +85,41 @@ def test_a_script_takes_a_decision(data_format, tmp_path, monkeypatch):
     assert billed == ["ann first", "bob then", "cid first", "dan first"]
 
 
-@pytest.mark.parametrize("data_format", [11, 12])
+@pytest.mark.parametrize("data_format", formats_from(11))
 def test_an_interrupted_tool_keeps_its_key(data_format, tmp_path):
     """The tool before it does not run again."""
     assert continued(data_format, tmp_path, "script_v11.py") == ["found then, paid now", 1]
 
 
-def test_an_approval_of_format_12_sends_the_draft_that_was_shown(tmp_path):
+@pytest.mark.parametrize("data_format", formats_from(12))
+def test_an_approval_sends_the_draft_that_was_shown(data_format, tmp_path):
     """The interrupted node runs again, and gets the result of its earlier call."""
     expected = ["registered then", "drafted then, approved now"]
-    assert continued(12, tmp_path, "script_v12.py") == expected
+    assert continued(data_format, tmp_path, "script_v12.py") == expected
 
 
-def test_a_signal_in_the_django_outbox_of_format_12_is_delivered(tmp_path):
+@pytest.mark.parametrize("data_format", formats_from(12))
+def test_a_signal_in_the_django_outbox_is_delivered(data_format, tmp_path):
     """Its run has already completed a transactional step."""
-    assert continued(12, tmp_path, "script_v12_django.py") == ["reserved then", "paid then"]
+    expected = ["reserved then", "paid then"]
+    assert continued(data_format, tmp_path, "script_v12_django.py") == expected
 
 
-@pytest.mark.parametrize("data_format", [10, 11, 12])
+@pytest.mark.parametrize("data_format", formats_from(13))
+def test_a_script_retries_its_failed_run(data_format, tmp_path):
+    """The finished calls are not repeated, and the charge keeps its idempotency key."""
+    expected = ["car first", "room first", "charged now", 1]
+    assert continued(data_format, tmp_path, "script_v13.py") == expected
+
+
+@pytest.mark.parametrize("data_format", formats_from(13))
+def test_sqlalchemy_tasks_finish(data_format, tmp_path):
+    """One gets the encrypted result of its transactional call, and one was in the outbox."""
+    expected = ["ann registered then", "bob registered now"]
+    assert continued(data_format, tmp_path, "script_v13_tasks.py") == expected
+
+
+@pytest.mark.parametrize("data_format", formats_from(10))
 def test_django_tasks_finish(data_format, tmp_path):
     """They were waiting in a queue, for a retry, or in the outbox. One had already finished."""
     assert continued(data_format, tmp_path, "script_v10.py") == [
@@ -118,7 +135,8 @@ def test_django_tasks_finish(data_format, tmp_path):
 )
 def test_a_script_continues(data_format, call, tmp_path):
     """Its journal, the rows of its outbox, and the checkpoints of its graph and its agent. Since
-    format 8, the outcome of a finished call belongs to its command line, which differs here.
+    format 8, the outcome of a finished call belongs to its command line, which differs here. From
+    format 13 on, the script would stop to ask about that.
     """
     assert continued(data_format, tmp_path, "script_v7.py", "now") == [
         *(call, "poll now", "poll now", "left then", "right then", "tool then"),

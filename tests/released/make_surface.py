@@ -89,11 +89,12 @@ def take() -> Iterator[tuple[str, Any]]:
             keyed = [ask_later(node, request) for request in http_api.KEYED_REQUESTS]
             limits = [play_later(command, node.address) for command in session.LIMITS]
             decisions = [play_later(command, node.address) for command in session.DECISIONS]
+            schedules = [play_later(command, node.address) for command in session.SCHEDULES]
             answers = {"requests": requests, "keyed": keyed}
             yield "http_api", {"operations": http_api.operations(node), **answers}
     parts = {"cluster": cluster, "office": office, "alone": alone, "demo": demo}
     parts |= {"operations": operations, "repairs": repairs, "limits": limits}
-    yield "outputs", parts | {"decisions": decisions}
+    yield "outputs", parts | {"decisions": decisions, "schedules": schedules}
 
 
 def pin(version: str) -> None:

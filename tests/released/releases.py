@@ -25,6 +25,11 @@ def versions_from(first: str) -> tuple[str, ...]:
     return versions[versions.index(first) :]
 
 
+def formats_from(first: int) -> range:
+    """This data format and all later ones that have fixtures."""
+    return range(first, LATEST_FORMAT + 1)
+
+
 def archive_of(version: str) -> Path:
     """The file that has the package as it was released."""
     return HERE / f"flowactor-{version}.tar.xz"

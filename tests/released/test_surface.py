@@ -146,8 +146,9 @@ async def test_mounts_refuse_their_released_forms():
 
 
 def recorded(part, name="outputs"):
-    """For each command of a part of the session, what each of the releases printed."""
-    return list(zip(*(released(each, name)[part] for each in SUPPORTED), strict=True))
+    """For each command of a part of the session, what the releases that have this part printed."""
+    sessions = (released(release, name) for release in SUPPORTED)
+    return list(zip(*(each[part] for each in sessions if part in each), strict=True))
 
 
 def differences(olds, new):
@@ -216,6 +217,7 @@ def test_outputs_of_operations_and_the_http_api(folder):
         assert_works(http_api.broken(recorded("keyed", "http_api"), node))
         assert_works(broken(recorded("limits"), node.address))
         assert_works(broken(recorded("decisions"), node.address))
+        assert_works(broken(recorded("schedules"), node.address))
 
 
 @pytest.mark.long

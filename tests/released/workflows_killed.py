@@ -5,6 +5,7 @@ is used. A **probe** is a piece of workflow code whose outcome depends on the le
 """
 
 import asyncio
+import contextvars
 import datetime as dt
 import enum
 import math
@@ -389,6 +390,43 @@ async def field_without_a_hint() -> object:
 @probe()
 async def model_without_a_field() -> object:
     return (await take_box(Box.model_construct())).__dict__
+
+
+# -- cleanup and contexts -------------------------------------------------------------------------
+
+TENANT = contextvars.ContextVar("tenant", default="nobody")
+
+
+@probe(13)
+async def cleanup_without_a_shield() -> object:
+    seen = []
+    with fa.move_on_after(1):
+        try:
+            await fa.sleep(10)
+        except asyncio.CancelledError:
+            seen.append(await echo("caught"))
+            raise
+        finally:
+            seen.append(await echo("released"))
+    return seen
+
+
+@probe(13)
+async def inherited_context() -> object:
+    async def read() -> str:
+        return TENANT.get()
+
+    TENANT.set("acme")
+    return await fa.gather(read(), read())
+
+
+@probe(13)
+async def string_as_duration() -> object:
+    try:
+        await fa.sleep("soon")
+    except (TypeError, ValueError) as error:
+        return str(error)
+    return "accepted"
 
 
 # -- sagas and children ---------------------------------------------------------------------------

@@ -257,6 +257,12 @@ queues keys line --json
 """.strip().splitlines()
 """What is new in version 0.6.0. These follow ``LIMITS``."""
 
+SCHEDULES = """
+schedules stop-backfill acme.offer --json
+schedules reset acme.offer --json
+""".strip().splitlines()
+"""What is new in version 0.10.0. These follow ``DECISIONS``."""
+
 READING = ("health", "list", "show", "queues list", "schedules show", "schedules list", "versions")
 """Commands that change nothing, so they can be repeated until the runs have got far enough."""
 
