@@ -1,8 +1,8 @@
 """Logs the starts and messages that are lost because nobody ended their transaction.
 
-SQLAlchemy silently rolls a transaction back when its session is closed. An explicit rollback is the
-caller's decision, so it is not reported. If the rows came after the session's last commit,
-``late_rows`` also raises an error.
+With other job queues, a view commits first and enqueues afterwards. SQLAlchemy then silently begins
+another transaction, and rolls it back when the session is closed. An explicit rollback is the
+caller's decision, so it is not reported.
 
 A connection's events show that rows were rolled back, but not why. That shows a moment later: a
 session calls ``after_rollback`` only for an explicit rollback, and a pool is told if a connection
@@ -18,8 +18,6 @@ from typing import Any, Final
 
 import sqlalchemy as sql
 from sqlalchemy.orm import Session, SessionTransaction
-
-from flowactor.ext.sqlalchemy import late_rows
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _KEY: Final = "flowactor_uncommitted"
@@ -56,11 +54,10 @@ class _Uncommitted:
         """The latest rollback was explicit."""
         self._rolled_back = []
 
-    def report(self) -> list[str]:
-        """The latest rollback was the result of a ``close``. Returns the rows that it dropped."""
-        dropped, self._rolled_back = self._rolled_back, []
-        _report(dropped)
-        return dropped
+    def report(self) -> None:
+        """The latest rollback was the result of a ``close``."""
+        _report(self._rolled_back)
+        self._rolled_back = []
 
     def _commit(self, *_: object) -> None:
         self._levels = [[]]
@@ -141,11 +138,9 @@ def _after_explicit_rollback(session: Session) -> None:
 @sql.event.listens_for(Session, "after_transaction_end")
 def _after_session_transaction(session: Session, transaction: SessionTransaction) -> None:
     if transaction.parent is None:
-        dropped: list[str] = []
         for rows in session.info.pop(_KEY, ()):
             rows.has_session = False
-            dropped += rows.report()
-        late_rows.end_transaction(session, _named(dropped))
+            rows.report()
 
 
 @sql.event.listens_for(sql.Pool, "reset")
@@ -155,18 +150,14 @@ def _after_connection(_driver: object, record: Any, state: Any) -> None:
             rows.report()
 
 
-def _named(rows: list[str]) -> str:
-    named = ", ".join(rows[:_NAMED_ROWS_MAX])
-    if len(rows) > _NAMED_ROWS_MAX:
-        named += f" and {len(rows) - _NAMED_ROWS_MAX} more"
-    return named
-
-
 def _report(rows: list[str]) -> None:
     if not rows:
         return
+    named = ", ".join(rows[:_NAMED_ROWS_MAX])
+    if len(rows) > _NAMED_ROWS_MAX:
+        named += f" and {len(rows) - _NAMED_ROWS_MAX} more"
     _LOGGER.warning(
         "dropped %s, because the session or connection ended without a commit. Enqueue, start or"
         " send before you call commit(). If you meant to discard the work, call rollback()",
-        _named(rows),
+        named,
     )

@@ -14,6 +14,7 @@ has to be replaced.
 """
 
 import inspect
+import re
 from collections.abc import Callable
 from contextlib import ExitStack
 from contextvars import ContextVar
@@ -25,10 +26,15 @@ from sqlalchemy.orm import Session, sessionmaker
 import flowactor as fa
 from flowactor.ext.sqlalchemy import dropped_rows, engines
 from flowactor.ext.sqlalchemy.sessions import is_scoped
-from flowactor.ext.sqlalchemy.statements import may_write
 
 _IN_SAVEPOINT: Final = "create_savepoint"
 """In this mode, ``session.commit()`` only releases a savepoint."""
+# Matches the statements that do not write, after any leading comments and parentheses.
+_READ: Final = re.compile(
+    r"(\s|\(|/\*.*?\*/|--[^\n]*\n)*+(SELECT|SHOW|SET|SAVEPOINT|RELEASE|ROLLBACK"
+    r"|WITH(?!.*\b(INSERT|(?<!FOR )UPDATE|DELETE|MERGE)\b))\b",
+    re.IGNORECASE | re.DOTALL,
+)
 _SCOPED: Final[ContextVar["JoinedSession | None"]] = ContextVar("scoped", default=None)
 """The running step's session, if it stands in for a ``scoped_session``."""
 
@@ -149,7 +155,7 @@ class JoinedSession:
             return
 
         def check(_connection: object, _cursor: object, statement: str, *_: object) -> None:
-            if may_write(statement):
+            if not _READ.match(statement):
                 self._refuse(
                     f"tried to write to {engines.name_of(connection.engine)} outside its"
                     " transaction, where a retry would write again. Only the step's own session and"

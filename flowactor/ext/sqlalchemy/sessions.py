@@ -1,16 +1,14 @@
 """Writes to flowactor's tables in the application's own transaction."""
 
-import sys
 from collections.abc import Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
 import sqlalchemy as sql
-from sqlalchemy.orm import Session
 
 import flowactor as fa
 from flowactor.ext import databases
-from flowactor.ext.sqlalchemy import dropped_rows, engines, late_rows, waking
+from flowactor.ext.sqlalchemy import dropped_rows, engines, waking
 
 if TYPE_CHECKING:  # importing this needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -42,7 +40,6 @@ def insert(
         ConfigurationError: the relay could not find the table.
     """
     ours: Any = getattr(engine, "sync_engine", engine)
-    handled = sys.exception()
     statement = table.insert()
     if clock := databases.CLOCKS.get(ours.dialect.name):
         statement = statement.values(created=sql.literal_column(clock))
@@ -50,11 +47,9 @@ def insert(
 
     def execute(target: Any) -> None:
         connection = _connection_to(ours, target, statement, caller)
-        options = engines.home_options(ours, table, connection) | {late_rows.OWN_WRITE: True}
+        options = engines.home_options(ours, table, connection)
         connection.execute(statement, values, execution_options=options)
         dropped_rows.watch(target, connection, description)
-        if isinstance(target, Session):
-            late_rows.guard(target, handled)
         waking.wake_relay_later(connection)
 
     if is_scoped(session):

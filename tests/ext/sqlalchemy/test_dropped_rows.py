@@ -2,7 +2,7 @@
 
 import asyncio
 import gc
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 
 import pytest
 import sqlalchemy as sql
@@ -44,17 +44,7 @@ STORIES = [
     ("write savepoint a", "", "a"),
     ("write savepoint a rollback", "", ""),
     ("write savepoint a commit", "a", ""),
-    ("commit a commit", "a", ""),
-    ("commit a rollback", "", ""),
-    ("commit select a", "", "a"),
-    ("commit write a", "", "a"),
-    ("commit a write", "", "a"),
-    ("commit write rollback a", "", "a"),
-    ("commit savepoint a undo", "", ""),
-    ("savepoint release a", "", "a"),
 ]
-LATE = {"commit a", "a commit b", "commit select a", "commit write rollback a"}
-"""The stories whose session raises an error when it is closed."""
 
 
 @pytest.mark.parametrize("opener", OPENERS)
@@ -68,9 +58,7 @@ def test_only_silent_losses_are_logged(request, tmp_path, caplog, database, open
             caplog.clear()
             target = OPENERS[opener](shop.engine)
             act(shop, target, story)
-            is_error = story in LATE and opener != "connection"
-            with pytest.raises(fa.InvalidInput) if is_error else nullcontext():
-                target.close()
+            target.close()
             logged = [name for name in "ab" if f"'{name}'" in "".join(warnings_in(caplog))]
             found = shop.column(shop.db.starts.c.id)
             assert (found, logged) == ([*committed], [*dropped]), story

@@ -41,9 +41,7 @@ def test_only_committed_tasks_run(small_shop, caplog):
         book.using(session=session).enqueue("committed")
         session.commit()
         book.using(session=session).enqueue("dropped")
-        is_session = not isinstance(session, sql.Connection)
-        with pytest.raises(fa.InvalidInput) if is_session else nullcontext():
-            session.close()
+        session.close()
     assert caplog.text.count(f"dropped the start of {book.name}") == 3
     with node_of(app, shop.folder / "node") as node:
         node.client.execute("outbox")
