@@ -144,10 +144,11 @@ def every_node_has_the_newest_code(
 
 
 @mutant(
-    new_fields.with_gained_fields,
+    new_fields.settled,
     rule="newer_field_is_not_dropped",
     test="tests/features/values/test_generated_deploys.py::test_no_field_is_lost_in_a_deploy",
 )
-def restart_establishes_fields(original: Original, announced: Any, before: Any) -> Any:
-    """A node that restarts in the middle of a deploy forgets that its field is new."""
-    return original(announced, before and evolve(before, new=()))
+def majority_establishes_a_field(original: Original, fields: Any, members: Any) -> Any:
+    """A field is no longer new once most nodes have it, so the last old node drops it."""
+    by_size = sorted(fields.keys() & set(members), key=lambda node: len(fields[node].known))
+    return original(fields, by_size[(len(by_size) - 1) // 2 :])

@@ -207,7 +207,8 @@ async def check_deploys(folder, seed):
             await deploys.check(turn)
 
 
-@pytest.mark.parametrize("seed", range(2))
+# With seed 2, nodes restart while a field is added. With seed 3, a removal is rolled back.
+@pytest.mark.parametrize("seed", [2, 3])
 async def test_no_field_is_lost_in_a_deploy(tmp_path, autojump_clock, seed):
     """A field that a node has gained arrives everywhere, and no run waits for a removed field."""
     await check_deploys(tmp_path, seed)
