@@ -92,7 +92,7 @@ class WorkerThreads:
             # The start of an at-most-once step may be in the log, so no other node could run it.
             elif is_draining and not job.info.is_at_most_once:
                 self._back.put(job.withdraw)
-            elif self._pass_gate(job) and job.take(self):
+            elif self._pass_gate(job, paced) and job.take(self):
                 SHARED_LOOP.set(partial(_loop_for, job, self._shared_loop))
                 self._back.put(job.settle, _perform(job, paced))
         except BaseException as error:  # noqa: BLE001  # nothing else would settle the job
@@ -103,14 +103,15 @@ class WorkerThreads:
             finally:
                 PACER.deliver_soon(self._back.flush)
 
-    def _pass_gate(self, job: Job) -> bool:
+    def _pass_gate(self, job: Job, paced: PacedBody) -> bool:
         """In the worker thread: wait until the job may begin. Return False if that takes too long.
         The job then gets another thread once its gate is open.
         """
         gate = job.gate
         if gate is None or gate.opened.done or job.is_given_up:
             return True
-        return wait_in_thread(gate, self._back, partial(self.begin, job))
+        with PACER.lending(paced):
+            return wait_in_thread(gate, self._back, partial(self.begin, job))
 
 
 def _perform(job: Job, paced: PacedBody) -> Outcome | None:

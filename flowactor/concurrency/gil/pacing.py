@@ -158,6 +158,8 @@ class _Pacer:
         self._queue = deque[PacedBody]()
         # The bodies that hold a permit. New bodies wait once there are ``_limit`` of them.
         self._holders: dict[PacedBody, None] = {}
+        # The holders that wait for the engine before they begin, and let others use their permits.
+        self._lenders: dict[PacedBody, None] = {}
         # The start times of recent bodies. New bodies wait once there are ``_window`` of them.
         self._recent: dict[PacedBody, float] = {}
         self._limit = self._window = PERMITS_MAX
@@ -211,6 +213,18 @@ class _Pacer:
             self._call()
         elif not self._thread.is_running() and self._has_work():
             self._call()
+
+    @contextmanager
+    def lending(self, body: PacedBody) -> Iterator[None]:
+        """Let another body start while this one waits for the engine, before it has begun. Bodies
+        that wait for a commit can then share it, even if there are only a few permits.
+        """
+        self._lenders[body] = None
+        try:
+            self._hand_out()
+            yield
+        finally:
+            self._lenders.pop(body, None)
 
     def _on_pause(self, body: PacedBody) -> None:
         """Count a paused body as a holder while it needs a permit. Bodies that have begun go before
@@ -270,7 +284,9 @@ class _Pacer:
         """
         is_stalled = len(self._recent) < PERMITS_MIN and self._has_stalled
         is_stalled = is_stalled and monotonic() > self._convoy_until
-        is_full = len(self._holders) >= self._limit or len(self._recent) >= self._window
+        # The lenders continue together, so they count towards the most permits that there can be.
+        limit = min(self._limit + len(self._lenders), PERMITS_MAX)
+        is_full = len(self._holders) >= limit or len(self._recent) >= self._window
         return (is_stalled or not is_full) and not self._is_engine_behind
 
     def _has_work(self) -> bool:
@@ -460,7 +476,7 @@ class _Pacer:
             self._limit = min(self._limit + 1 + self._limit // 4, PERMITS_MAX)
         elif not is_bearable:
             self._limit = max(PERMITS_MIN, min(self._limit, len(self._holders)) * 3 // 4)
-            if len(self._holders) > _CROWD:
+            if len(self._holders) - len(self._lenders) > _CROWD:
                 self._window = max(_WINDOW_MIN, self._window // 2)
 
 

@@ -2,6 +2,8 @@
 scripted readings of the clock, the CPU time and the context switches.
 """
 
+from contextlib import ExitStack
+
 import pytest
 
 from flowactor.concurrency.gil import PacedBody, pacing
@@ -85,6 +87,21 @@ def test_a_convoy_drains(machine):
         machine.running.remove(body)
         machine.pacer.end(body)
     assert len(machine.running) == pacing.PERMITS_MIN
+
+
+def test_bodies_that_wait_for_a_commit_lend_their_permits(machine):
+    """So many starts can share a commit although permits are scarce, up to the usual maximum."""
+    machine.starts_during(0.2, switch_rate=CONVOY)
+    for body in machine.running[:]:
+        machine.running.remove(body)
+        machine.pacer.end(body)
+    machine.pacer._window = 10 * PERMITS_MAX
+    with ExitStack() as waiting:
+        for body in machine.running:  # it grows meanwhile
+            waiting.enter_context(machine.pacer.lending(body))
+        assert len(machine.running) == PERMITS_MAX
+    machine.pacer.end(machine.running.pop())
+    assert len(machine.running) == PERMITS_MAX - 1
 
 
 @pytest.mark.parametrize(("switch_rate", "cpu_share"), [(SHARING, 1.0), (CONVOY, 0.5)])
