@@ -101,7 +101,7 @@ def task_workflow(host: TaskHost) -> object:
         checks_arguments = fitted_at_enqueue(job.task)
         is_scheduled = scheduled_time() is not None
 
-        def find() -> tuple[JobStep, dict[str, str]]:
+        def find() -> tuple[JobStep, dict[str, str], bool]:
             current = job
             if is_scheduled:
                 current = current_job(host, job, workflow_id, checks_arguments=checks_arguments)
@@ -114,12 +114,14 @@ def task_workflow(host: TaskHost) -> object:
             notes = {} if current is job else {OUTDATED_KEY: workflow_id}
             if current.task != job.task and not job.backend:  # a process has no app to search
                 notes[PRESENT_TASK_KEY] = current.task
-            return found, notes
+            return found, notes, bound.options.expires is not None
 
         # If ``find`` fails, the run is parked. Only the replay of an older run continues, and it
         # must still call a step of the same name.
-        run_task, notes = require_code(find) or (unknown_task, {})
-        if job.enqueued_at == NOT_ENQUEUED:
+        run_task, notes, may_expire = require_code(find) or (unknown_task, {}, True)
+        # The step's idempotency key depends on its arguments, and a restored cluster would fill in
+        # other times. So a job gets them only if something reads them, as Django's results do.
+        if job.enqueued_at == NOT_ENQUEUED and (may_expire or job.backend or is_scheduled):
             job = _with_times(job)
         if not notes:
             return await run_task(job)
