@@ -127,19 +127,27 @@ class Deploys:
     def __init__(self, c, releases, ledger, chance, *, has_field):
         self.c, self.releases, self.ledger, self.chance = c, releases, ledger, chance
         self.with_field = set(NODES) if has_field else set()
-        self.is_being_removed = False
+        self.adding = set()  # the nodes that have gained the field since all nodes last had it
         self.story = [f"the nodes {sorted(self.with_field)} have the field"]
+
+    @property
+    def is_being_removed(self):
+        """True if the field is only left over from the time when all nodes had it."""
+        return not self.adding and len(self.with_field) < len(NODES)
 
     async def change_a_node(self):
         """Stop or kill a node, and start it with the same code or with the other."""
         number = self.chance.choice(NODES)
         had_field = number in self.with_field
         has_field = had_field if self.chance.random() < 0.4 else not had_field
-        if had_field and not has_field and len(self.with_field) == len(NODES):
-            self.is_being_removed = True
-        elif has_field and not had_field:
-            self.is_being_removed = False
-        self.with_field = self.with_field - {number} | ({number} if has_field else set())
+        if not has_field:
+            self.with_field.discard(number)
+            self.adding.discard(number)
+        elif not had_field:
+            self.with_field.add(number)
+            self.adding.add(number)
+        if len(self.with_field) == len(NODES):
+            self.adding.clear()
         self.story.append(f"{number} restarts, and {sorted(self.with_field)} have it")
         if self.chance.random() < 0.3:
             self.c.kill(number)
