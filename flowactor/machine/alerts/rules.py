@@ -36,6 +36,7 @@ from flowactor.levels import (
     FAILING_STEPS,
     FAILURE_HANDLERS,
     QUIETER_REPORTS,
+    RESTORED_MESSAGES,
     TASK_NAMES,
     VOTERS_DECIDE,
 )
@@ -185,8 +186,21 @@ class Alerts:
 
     def failed(self, run: RunState) -> None:
         """Report a run that has just failed or timed out."""
-        if handler := self._handler_of(run):
+        if handler := self._handler_of(run) or self._handler_before_restore(run):
             self._send(run, handler, f"alert-{run.run_id}")
+
+    def _handler_before_restore(self, run: RunState) -> Handler | None:
+        """The old cluster's handler for this run, until the new node has announced its code.
+
+        The timeouts that have passed since the backup fire before that. Their alerts wait in the
+        outbox, and the new node's handler gets them.
+        """
+        if self._live.level < RESTORED_MESSAGES or not self._ownership.awaits_first_voter:
+            return None
+        handler_types = {each.workflow_type for each in self.declared.values()}
+        if not handler_types or run.workflow_type in {*BUILT_IN_TYPES, *handler_types}:
+            return None
+        return None if self._is_of_alert(run) else self.declared[max(self.declared)]
 
     def _handler_of(self, run: RunState) -> Handler | None:
         """The handler to start for this run. None for built-in actors, alerts and their

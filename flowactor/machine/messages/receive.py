@@ -10,7 +10,13 @@ from typing import assert_never
 
 from flowactor.codec import records
 from flowactor.identity import RunId
-from flowactor.levels import CHECKED_SIGNALS, DUE_ORDER, REPAIRED_ANCESTORS, REPEATABLE_SIGNALS
+from flowactor.levels import (
+    CHECKED_SIGNALS,
+    DUE_ORDER,
+    REPAIRED_ANCESTORS,
+    REPEATABLE_SIGNALS,
+    RESTORED_MESSAGES,
+)
 from flowactor.limits import DUE_ORDER_SKEW_NS_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
@@ -46,7 +52,8 @@ def receive(
     state: MachineState, sender: Address, send: Send, *, late: bool
 ) -> Done | Rejected | None:
     """Handle a message and return its answer. None means that it has to wait, and nothing has
-    changed. A message that is ``late`` never waits, unless it starts an alert or admits a run.
+    changed. A message that is ``late`` never waits, unless it starts an alert or admits a run, or
+    the node of a restored cluster has yet to announce its code.
     """
     if isinstance(send.message, Admit) and state.ownership.awaits_first_voter:
         return None  # the parked run would give the slot to a later one
@@ -57,6 +64,8 @@ def receive(
         return reply if isinstance(reply, Done) else Done()
     if isinstance(send.message, StartAlert) and state.alerts.handlers:
         late = False  # nobody would learn of the refusal
+    if late and state.live.level >= RESTORED_MESSAGES and state.ownership.awaits_first_voter:
+        late = False  # the age of the backup has made it late
     if not late and _may_pass(state, send, reply):
         return None
     return reply

@@ -30,7 +30,7 @@ from flowactor.machine.messages.operations import Deliver, Settle
 from flowactor.machine.migration.operations import ForgetSlots
 from flowactor.machine.requests import SignalRun
 from flowactor.simulation.checks.features.messages import MessagesChecker
-from tests.machine.conftest import SECOND, Group
+from tests.machine.conftest import SECOND, Group, apply_to
 from tests.machine.migration.migrating import ALL, Migration
 
 NAMES = ("a", "b", "c", "d", "e", "f")
@@ -48,7 +48,7 @@ class Watched(Group):
 
     def _append(self, term, entry):
         self.log.append((term, entry))
-        applied = self.machine.apply(len(self.log), term, entry)
+        applied = apply_to(self.machine, len(self.log), term, entry)
         for notice in applied.notices:
             self.checker.look(notice)
         return applied
@@ -207,6 +207,21 @@ def test_a_lane_waits_a_minute_for_room_in_an_inbox(reads):
         "",
     ]
     assert there.run("b").cancel_requested
+
+
+@pytest.mark.long
+def test_an_overdue_start_waits_for_the_node_of_a_restored_cluster():
+    """The backup has made it overdue, and its type is unknown until that node announces itself."""
+    walk = Walk()
+    here, there = walk.groups
+    walk.send(here, "a", "d", StartChild("T", 1, b"", 0, ParentClose.ABANDON))
+    there.configure(2)
+    here.wait(MESSAGE_PATIENCE_SECONDS)
+    walk.exchange()
+    assert answers(here) == []
+    there.announce(2, ("T", 1))
+    walk.exchange()
+    assert "d" in {run.workflow_id for run in there.machine.runs.values()}
 
 
 def test_large_messages_are_delivered_a_few_at_a_time():
