@@ -10,7 +10,9 @@ history as a list of activations. The fork receives the events of the first ``po
 activations.
 
 A step that a saga has compensated must get neither checkpoints nor its old key. The service would
-take the new payment for the refunded one (``tests/features/repair``).
+take the new payment for the refunded one (``tests/features/repair``). If it is unknown whether an
+``on_failure`` has undone the step, the fork inherits the checkpoints and asks. It discards them
+unless the answer is to keep the key (``workflow.engine.retries.kept_keys``).
 """
 
 from collections.abc import Iterable, Sequence
@@ -30,7 +32,7 @@ from flowactor.machine.events import (
     StepEnded,
 )
 from flowactor.machine.execution.call_identities import key_prefix_of
-from flowactor.machine.forks.plan import ForkPlan
+from flowactor.machine.forks.plan import ForkPlan, doubted_steps
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
 from flowactor.machine.interaction.checkpoints import digest_of_arguments
 from flowactor.workflow import Activated
@@ -48,6 +50,8 @@ def inherited_checkpoints(
     history: Sequence[Activated],
     point: ForkPoint,
     plan: ForkPlan,
+    *,
+    is_retry: bool,
 ) -> tuple[Checkpoint, ...]:
     """The checkpoints of the steps that the origin did not complete and the fork resumes.
 
@@ -63,6 +67,10 @@ def inherited_checkpoints(
     # With checked matching, an empty ``first_key`` means that the step must start from scratch.
     resumable = (x for x in plan.own_earlier if x.first_key or not x.is_checked)
     steps |= {call.key for call in resumable if not (call.outcome or call.is_message)}
+    # What a saga may have undone is passed on only to a fork that will ask about it.
+    steps -= _still_doubted(origin, history, plan)
+    repeated = () if is_retry else _calls(history[point.received :])
+    steps |= doubted_steps(plan.forked).keys() - {call.step for call in repeated}
     # A checkpoint is valid only for the arguments with which its step was called. Only a row that
     # the origin has itself inherited has their digest; otherwise ``row.arguments`` is empty.
     digests = {
@@ -143,6 +151,15 @@ def with_checkpointed_calls(
         return plan
     checkpointed = CheckpointedCalls(listed, may_start_over=True)
     return plan.with_forked(evolve(plan.forked, checkpointed=checkpointed))
+
+
+def _still_doubted(
+    origin: Sequence[HistoryRecord], history: Sequence[Activated], plan: ForkPlan
+) -> set[StepKey]:
+    """If the origin is a fork, the steps that a saga may have undone and it has not called."""
+    forks = (x.event for x in origin if isinstance(x, Arrived) and isinstance(x.event, Forked))
+    doubted = {step for x in forks if x.run_id == plan.origin.run_id for step in doubted_steps(x)}
+    return doubted - {call.step for call in _calls(history)}
 
 
 def _started_over(history: Sequence[Activated], plan: ForkPlan) -> set[StepKey]:

@@ -704,7 +704,8 @@ def _plan(
     plan = with_checkpointed_calls(origin.rows, history, plan)
     if keys == "keep":
         plan = _with_keys(plan, unknown, point, may_ask=matching == "strict")
-    return evolve(plan, checkpoints=inherited_checkpoints(origin.rows, history, point, plan))
+    inherited = inherited_checkpoints(origin.rows, history, point, plan, is_retry=not before)
+    return evolve(plan, checkpoints=inherited)
 
 
 def _calls_kept_by(

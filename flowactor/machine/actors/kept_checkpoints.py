@@ -13,6 +13,7 @@ from flowactor.identity import StepKey
 from flowactor.limits import CHECKPOINT_OVERHEAD_BYTES, REDELIVERY_BYTES_MAX
 from flowactor.machine.commands import BeginMessage, EndMessage
 from flowactor.machine.events import Caution, FailedDelivery, Forked, Guards, KeptCheckpoint
+from flowactor.machine.forks.plan import doubted_steps
 from flowactor.machine.history import Checkpoint
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.state import RunState
@@ -24,7 +25,7 @@ _TOO_LARGE: Final = Caution(
 
 
 def with_checkpoints(live: LiveState, run: RunState, end: EndMessage) -> EndMessage:
-    """Add the checkpoints of the steps that the redelivery will resume. Call this before the end is
+    """Add the checkpoints of the steps that the redelivery may resume. Call this before the end is
     applied, which forgets them.
     """
     if (delivery := end.delivery) is None:
@@ -34,7 +35,7 @@ def with_checkpoints(live: LiveState, run: RunState, end: EndMessage) -> EndMess
     resumed = (x.key for x in plan.earlier if x.first_key and not (x.outcome or x.is_message))
     kept: list[KeptCheckpoint] = []
     size = 0
-    for step in dict.fromkeys(resumed):
+    for step in dict.fromkeys((*resumed, *doubted_steps(plan))):
         for row in live.checkpoints.chain(run.run_id, step):
             size += len(row.key) + len(row.value) + CHECKPOINT_OVERHEAD_BYTES
             if size > REDELIVERY_BYTES_MAX:

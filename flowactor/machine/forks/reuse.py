@@ -5,8 +5,10 @@ therefore matched with an ``EarlierCall``. If that has an outcome, these functio
 inbox at once, as if the step had run or the receiver had answered.
 """
 
-from flowactor.identity import ACTOR_VERSION, RunId
-from flowactor.machine.commands import ScheduleStep, Send
+from attrs import evolve
+
+from flowactor.identity import ACTOR_VERSION, RunId, StepKey
+from flowactor.machine.commands import CallNote, ScheduleStep, Send
 from flowactor.machine.events import EarlierCall, MessageAnswered, ReplyReceived, StepCompleted
 from flowactor.machine.forks.lineage import Lineage
 from flowactor.machine.live_state import LiveState
@@ -34,11 +36,35 @@ def original_prefix_of(lineage: Lineage, run: RunState, call: ScheduleStep) -> s
     return call.earlier.first_key if call.earlier and call.earlier.key == call.step else ""
 
 
+def adjust_inheritance(live: LiveState, run: RunState, call: ScheduleStep, note: CallNote) -> None:
+    """Apply what a new call's note says about the work that the fork has inherited."""
+    if call.starts_over_in(run.run_id):
+        start_over(live, run, call)
+    for source in note.choice.moved_from if note.choice else ():
+        _move_checkpoints(live, run, call, source)
+
+
 def start_over(live: LiveState, run: RunState, call: ScheduleStep) -> None:
     """Take from a call what the fork has inherited for its place. Since level 12."""
     live.checkpoints.drop(run.run_id, call.step)
     if run.version != ACTOR_VERSION:
         live.lineage.resume_step(run.run_id, call.step, RunId(""))
+
+
+def _move_checkpoints(live: LiveState, run: RunState, call: ScheduleStep, source: StepKey) -> None:
+    """Give a renamed or moved call the checkpoints that the fork has inherited for ``source``. The
+    owner has already compared the arguments of the two calls. Since level 13.
+    """
+    if source in run.steps:  # another call has taken that place, and its checkpoints
+        return
+    inherited = [row for row in live.checkpoints.chain(run.run_id, source) if not row.attempt]
+    if not inherited:
+        return
+    live.checkpoints.drop(run.run_id, source)
+    previous = 0
+    for row in reversed(inherited):
+        live.record_checkpoint(run, evolve(row, step=call.step, previous=previous, arguments=b""))
+        previous = run.history_length
 
 
 def reuse_message(live: LiveState, run: RunState, send: Send, earlier: EarlierCall) -> bool:

@@ -32,6 +32,7 @@ from flowactor.machine.events import (
     UnknownCalls,
 )
 from flowactor.machine.forks.failed_calls import failed_calls
+from flowactor.machine.forks.plan import doubted_steps
 from flowactor.machine.history import HistoryRecord
 from flowactor.machine.interaction.checkpoints import digest_of_arguments
 from flowactor.workflow.engine.replay import Activated
@@ -73,8 +74,7 @@ def plan_redelivery(
         for send in children
     }
     earlier = work.checked_calls(_START, (), joins)
-    not_refused = work.completed | {each.key for each in unknown.calls}
-    refused = tuple(x.key for x in work.effects if x.is_step and x.key not in not_refused)
+    refused = unknown.refused_steps()
     calls = _with_doubts(_unknown_calls(unknown, refused), work)
     cautions = (*cautions_at(work, unknown, _START), *_own_cautions(work, unknown))
     if not (earlier or calls or cautions):
@@ -106,6 +106,7 @@ def _argument_digests(
 ) -> tuple[tuple[StepKey, bytes], ...]:
     """See ``FailedDelivery``. The state machine cannot compute them from encrypted arguments."""
     unfinished = {call.key for call in plan.earlier if call.outcome is None}
+    unfinished.update(doubted_steps(plan))
     return tuple(
         (command.step, digest_of_arguments(command))
         for activated in history

@@ -32,6 +32,7 @@ from flowactor.machine.commands import FailRun, RunEndedCancelled, ScheduleStep,
 from flowactor.machine.events import StepEnded, UnknownCall, UnknownCalls
 from flowactor.machine.execution.call_identities import identity_of_call
 from flowactor.machine.forks.failed_calls import failed_calls
+from flowactor.machine.forks.plan import SAGA_DOUBT
 from flowactor.machine.messages.kinds import ParentClose, SendUpdate, StartChild, id_of_message
 from flowactor.workflow.engine.retries.cautions import acts
 from flowactor.workflow.engine.retries.kept_keys import (
@@ -87,6 +88,13 @@ class UnknownOutcomes:
     def names(self) -> list[StepKey]:
         """The keys of all unknown calls, for a message."""
         return [each.key for each in self.calls] + [each.kept.step for each in self.inherited]
+
+    def refused_steps(self) -> tuple[StepKey, ...]:
+        """The steps that have ended with a final error, and have no ``undo=`` of their own."""
+        work = self._work
+        others = self._settled | work.completed | work.sagas.compensations()
+        others |= {each.key for each in self.calls}
+        return tuple(each.key for each in work.every if each.is_step and each.key not in others)
 
     def children(self) -> list[RecordedEffect]:
         """The starts of the unfinished children that no ``undo=`` of their own has undone."""
@@ -187,7 +195,8 @@ class UnknownOutcomes:
             if each.key in agents and each.key not in unknown and each.position >= point.position:
                 unknown.add(each.key)
                 first_key = work.as_earlier(each, {}).first_key
-                calls.append(UnknownCall(keys[each.key], "", first_key, ""))
+                doubt = SAGA_DOUBT if each.key in self._in_compensated_blocks else ""
+                calls.append(UnknownCall(keys[each.key], "", first_key, doubt))
         calls += (evolve(x, doubt=x.doubt or self._doubt_from_above()) for x in self.inherited)
         if not calls:
             return None
@@ -218,7 +227,7 @@ class UnknownOutcomes:
     def _doubt_about(self, call: RecordedEffect, point: ForkPoint) -> str:
         """Why a fork at this point must not keep the call's key unasked. Empty if it may."""
         if call.key in self._in_compensated_blocks:
-            return "a saga may have undone it"
+            return SAGA_DOUBT
         # Cleanup before the fork point belongs to an error that stays handled.
         if cleanup := self._cleanup_after(call, point.position):
             return f"{cleanup} ran after it and may have undone it"

@@ -36,6 +36,7 @@ from flowactor.machine.commands import CallNote, Command, KeyChoice, Likeness, S
 from flowactor.machine.events import CallDecided, EarlierCall, Forked, KeptKey, Subject, UnknownCall
 from flowactor.machine.execution.call_identities import digest_of
 from flowactor.machine.forks.decisions import parts_of, question_about_key
+from flowactor.machine.forks.plan import doubted_steps
 from flowactor.machine.messages.kinds import SendUpdate, payload_of
 from flowactor.workflow.engine.findings import Finding
 from flowactor.workflow.engine.retries.cautions import acts
@@ -117,6 +118,7 @@ class KeptKeys:
         self._arguments: Final = KeptArguments(forked)
         self._unaccounted: Final = dict(enumerate(unknown.calls if unknown else ()))
         self._by_key: Final = {call.kept.key: at for at, call in self._unaccounted.items()}
+        self._doubted: Final = doubted_steps(forked)
         self._known: Final = frozenset(unknown.known if unknown else ())
         self._may_ask: Final = unknown is not None and unknown.may_ask
         self._is_redelivery: Final = forked.is_redelivery
@@ -164,9 +166,19 @@ class KeptKeys:
 
     def step(self, call: ScheduleStep, signature: Signature | None) -> ScheduleStep:
         """Return the command for a new call of a step, with its key and its arguments."""
-        call = self._checked_step(call, signature)
+        call = self._without_doubted_checkpoints(self._checked_step(call, signature))
         self._note_repair(call)
         return call
+
+    def _without_doubted_checkpoints(self, call: ScheduleStep) -> ScheduleStep:
+        """The checkpoints of a step that a saga may have undone count only with that step's key."""
+        number = self._doubted.get(call.step)
+        if number is None:
+            return call
+        note = call.note or CallNote()
+        if note.choice and note.choice.key and note.choice.unknown == number:
+            return call
+        return evolve(call, note=evolve(note, starts_over_in=self._run_id))
 
     def _checked_step(self, call: ScheduleStep, signature: Signature | None) -> ScheduleStep:
         if call.earlier and call.earlier.outcome:  # its body does not run
@@ -274,7 +286,9 @@ class KeptKeys:
             return command
         if decision.reuses and suspicion.arguments is not None:
             kept = _with_key(command, unknown, suspicion.arguments)
-            return self._noted(kept, KeyChoice(suspicion.number, unknown.kept.key))
+            has_moved = self._is_guarded and not call.is_message and call.key != unknown.kept.step
+            moved_from = (unknown.kept.step,) if has_moved else ()
+            return self._noted(kept, KeyChoice(suspicion.number, unknown.kept.key, moved_from))
         if isinstance(command, Send):
             command = evolve(command, earlier=None)  # so that it gets a new id
         # "Rerun" may also mean that this is other work. The unknown call may then still follow.
