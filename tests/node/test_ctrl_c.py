@@ -1,6 +1,7 @@
 """One press of Ctrl-C may arrive twice, as under ``uv run``. That does not abort a drain."""
 
 import asyncio
+import faulthandler
 import math
 import signal
 import threading
@@ -107,3 +108,17 @@ def test_a_later_ctrl_c_aborts_the_drain(config, caplog, monkeypatch):
     with suppress(KeyboardInterrupt):
         run_until(config, press_ctrl_c)
     assert attempts_after_a_restart(config) == [1, 2]
+
+
+def test_a_handler_that_c_code_has_installed_survives_the_stop(config, tmp_path):
+    """Python does not know such a handler. Without its own, uWSGI could not stop its worker."""
+    with (tmp_path / "stacks").open("w") as stacks:
+        faulthandler.register(signal.SIGINT, stacks, all_threads=False)
+        try:
+            with fa.sync.Node(fa.App([work]), config):
+                pass
+            with suppress(KeyboardInterrupt):
+                press_ctrl_c()
+        finally:
+            faulthandler.unregister(signal.SIGINT)
+    assert "press_ctrl_c" in (tmp_path / "stacks").read_text()
