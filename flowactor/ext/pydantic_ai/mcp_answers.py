@@ -26,8 +26,16 @@ _Send = Callable[..., Awaitable[Any]]
 
 _MESSAGE_TYPES: Final = ("application/json", "text/event-stream")
 """The content types in which a server answers."""
-_INVALID_ARGUMENTS: Final = (HTTPStatus.BAD_REQUEST, -32602)
-"""The only answer that has an HTTP error as its status."""
+_REFUSALS: Final = (
+    (HTTPStatus.BAD_REQUEST, -32602),
+    (HTTPStatus.BAD_REQUEST, -32021),
+    (HTTPStatus.NOT_FOUND, -32601),
+)
+"""The answers that have an HTTP error as their status: invalid arguments, a capability that the
+client lacks, and an unknown method.
+"""
+_ANY_404: Final = "Not Found"
+"""The SDK makes up an unknown method with this message if a 404 has no JSON-RPC error."""
 _NO_ANSWER: Final = (-32700, -32800, -32001, 408, 32600)
 """The error codes for an unreadable message, a cancelled request and a timeout, followed by the
 codes that version 1 of the SDK uses for a timeout and a lost session.
@@ -48,7 +56,9 @@ class _ToolCall:
 
 @dataclass
 class _Request:
-    """The latest HTTP response to a request. Other transports leave the defaults."""
+    """The latest HTTP response that could have the answer to a request. Other transports leave the
+    defaults. That includes SSE, whose answers arrive on a separate connection.
+    """
 
     status: int = HTTPStatus.OK
     content_type: str = _MESSAGE_TYPES[0]
@@ -81,7 +91,7 @@ async def answer_of_tool(body: Body, tool: str) -> object:
 def _is_answer(error: Any, request: _Request) -> bool:
     """True if the server has sent this JSON-RPC error in reply to the request."""
     if request.status != HTTPStatus.OK:
-        return (request.status, error.code) == _INVALID_ARGUMENTS
+        return (request.status, error.code) in _REFUSALS and error.message != _ANY_404
     is_closed = error.code == _CLOSED and _CLOSED_TEXT.match(error.message)
     is_message = request.content_type.startswith(_MESSAGE_TYPES)
     return is_message and not is_closed and error.code not in _NO_ANSWER
@@ -123,7 +133,8 @@ def _noting_response(send_http: _Send) -> _Send:
     @wraps(send_http)
     async def observed_http(*args: Any, **options: Any) -> Any:
         response = await send_http(*args, **options)
-        if (request := _REQUEST.get()) is not None:
+        request = _REQUEST.get()
+        if request and "text/event-stream" in response.request.headers.get("accept", ""):
             request.status = response.status_code
             request.content_type = response.headers.get("content-type", "").lower()
         return response

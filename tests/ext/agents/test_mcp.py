@@ -168,6 +168,8 @@ FROM_THE_PROXY = {
 FROM_THE_TOOL = {
     "internal error": MCPError(-32603, "the ledger is closed"),
     "invalid arguments": MCPError(-32602, "no such order"),
+    "an error with the status 404": MCPError(-32601, "refunds are not offered"),
+    "an error with the status 400": MCPError(-32021, "refunds need a confirmation"),
     "a text of the SDK": CallToolResult(
         content=[TextContent(type="text", text="Session not found")], is_error=True
     ),
@@ -175,7 +177,7 @@ FROM_THE_TOOL = {
 
 
 @contextmanager
-def shop_behind_a_proxy(trouble, keys):
+def shop_behind_a_proxy(trouble, keys, path):
     """Yield the URL of a server whose first refund meets this trouble."""
     server = MCPServer("shop")
 
@@ -187,7 +189,7 @@ def shop_behind_a_proxy(trouble, keys):
             raise answer
         return answer
 
-    backend = server.streamable_http_app(json_response=True)
+    backend = server.sse_app() if path == "sse" else server.streamable_http_app(json_response=True)
 
     async def proxy(scope, receive, send):
         if scope.get("method") != "POST" or keys or trouble not in FROM_THE_PROXY:
@@ -202,7 +204,7 @@ def shop_behind_a_proxy(trouble, keys):
 
     web = uvicorn.Server(uvicorn.Config(proxy, log_config=None, ws="none"))
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        url = f"http://127.0.0.1:{listener.getsockname()[1]}/mcp"
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/{path}"
         thread = threading.Thread(target=web.run, args=([listener],))
         thread.start()
         try:
@@ -212,11 +214,14 @@ def shop_behind_a_proxy(trouble, keys):
             thread.join()
 
 
-@pytest.mark.parametrize("trouble", [*FROM_THE_PROXY, *FROM_THE_TOOL])
-def test_only_the_tools_own_answer_is_recorded(trouble, tmp_path):
+@pytest.mark.parametrize(
+    ("trouble", "path"),
+    [*((each, "mcp") for each in FROM_THE_PROXY | FROM_THE_TOOL), ("internal error", "sse")],
+)
+def test_only_the_tools_own_answer_is_recorded(trouble, path, tmp_path):
     """Whatever a proxy says in the tool's place, the call is repeated with its key."""
     keys = []
-    with shop_behind_a_proxy(trouble, keys) as url:
+    with shop_behind_a_proxy(trouble, keys, path) as url:
         shop = MCPToolset(url, id="shop", process_tool_call=with_key, init_timeout=60)
         agent = Agent(FunctionModel(respond), name="a", toolsets=[shop], capabilities=[Durable()])
         workflow = agent_workflow(
