@@ -49,8 +49,9 @@ class InnerNames:
         """The name of a tool call that begins now. Equal calls may swap their names, which is
         harmless.
         """
-        text = json.dumps(arguments, sort_keys=True, default=lambda value: type(value).__name__)
-        return self._numbered(_name(tool, text))
+        # A node may build a call itself, with keys that can be sorted only as strings.
+        text = json.dumps(arguments, skipkeys=True, default=lambda value: type(value).__name__)
+        return self._numbered(_name(tool, json.dumps(json.loads(text), sort_keys=True)))
 
     def _numbered(self, name: str) -> str:
         self._uses[name] += 1

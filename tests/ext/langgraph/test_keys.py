@@ -170,6 +170,24 @@ def test_each_tool_call_pays_once(execute):
     assert sorted(bank.paid.values()) == ["a", "a", "b"]
 
 
+def test_the_arguments_of_a_tool_call_need_not_be_json(execute):
+    """A node may build a call itself, with keys that JSON cannot sort or does not allow."""
+    bank = Bank(fails_at=1)
+
+    @tool
+    async def book(seats: dict) -> str:
+        """Book some seats."""
+        return str(bank.pay("a"))
+
+    async def node(_):
+        seats = {1: "a", "total": 2, (3, 4): "b"}
+        await book.ainvoke({"type": "tool_call", "id": "x", "args": {"seats": seats}})
+
+    graph = chain(node).compile(checkpointer=Saver())
+    execute(lambda thread: invoke(graph, {"log": []}, thread))
+    assert (list(bank.paid.values()), bank.requests) == (["a"], 2)
+
+
 @pytest.mark.parametrize(
     "ids",
     [("x" * 5000 + "1", "x" * 5000 + "2"), ("/" * 1000, "#" * 1000), ("é" * 999, "\0"), ("", "")],
