@@ -11,6 +11,7 @@ programs also add callbacks to the tasks that they merely start.
 import asyncio
 from collections.abc import Coroutine
 from contextvars import Context, ContextVar
+from types import MethodType
 from typing import Any, Final
 
 from attrs import define
@@ -28,11 +29,10 @@ callback to start a coroutine, as in ``async_to_sync``."""
 class Origin:
     """What is known about one task of an attempt.
 
-    While the task runs, this object stands in for its ``add_done_callback``. A step may create many
-    tasks, and further objects for each would keep the garbage collector busy.
+    While the task runs, this object is bound to it as its ``add_done_callback``. A step may create
+    many tasks, and a closure for each would keep the garbage collector busy.
 
     Attributes:
-        task: None once the task has ended.
         unfinished: the created tasks of the whole attempt that have not ended.
         creator: None for the attempt's body.
         awaiters: the tasks of the attempt that have awaited it, as with ``gather`` or ``wait``.
@@ -43,16 +43,14 @@ class Origin:
     factory: "OriginFactory"
     unfinished: "dict[Task, Origin]"
     creator: "Origin | None" = None
-    task: Task | None = None
     awaiters: "tuple[Origin, ...]" = ()
     is_shielded: bool = False
     is_shared: bool = False
     has_ended: bool = False
 
-    def __call__(self, callback: Any, **options: Any) -> None:
+    def __call__(self, task: Task, callback: Any, **options: Any) -> None:
         """Add a callback to the task, and note who awaits the task with it."""
-        assert self.task is not None, "an ended task has its own method again"
-        type(self.task).add_done_callback(self.task, callback, **options)
+        type(task).add_done_callback(task, callback, **options)
         if getattr(callback, "__module__", None) != asyncio.gather.__module__:
             return
         awaiter = self.factory.origin_of_caller()
@@ -60,7 +58,7 @@ class Origin:
             self.is_shielded |= callback.__qualname__.startswith("shield.")
             if awaiter not in self.awaiters:
                 self.awaiters += (awaiter,)
-        elif asyncio.current_task(self.task.get_loop()) is not None:
+        elif asyncio.current_task(task.get_loop()) is not None:
             self.is_shared = True
 
 
@@ -129,14 +127,13 @@ class OriginFactory:
         origin.has_ended = task.done()
         if not origin.has_ended:
             self._origins[task] = origin.unfinished[task] = origin
-            origin.task = task
             task.add_done_callback(self._forget, context=self._callback_context)
             # The program's factory chooses the class of the task, so a subclass cannot do this.
-            task.add_done_callback = origin  # type: ignore[method-assign]
+            task.add_done_callback = MethodType(origin, task)  # type: ignore[method-assign]
 
     def _forget(self, task: Task) -> None:
         if origin := self._origins.pop(task, None):
-            origin.has_ended, origin.task = True, None
+            origin.has_ended = True
             del origin.unfinished[task], task.add_done_callback
 
 

@@ -390,3 +390,18 @@ async def test_finished_tasks_are_freed_while_the_attempt_runs(autojump_clock):
         assert await run_asyncio(attempt(body)) is None
     finally:
         gc.enable()
+
+
+async def test_a_callback_can_be_added_with_a_method_from_before_the_tasks_end(autojump_clock):
+    """Another thread does that with ``loop.call_soon_threadsafe(task.add_done_callback, ...)``."""
+    ended = []
+
+    async def body():
+        task = asyncio.create_task(asyncio.sleep(1))
+        add_callback = task.add_done_callback
+        await asyncio.sleep(2)
+        add_callback(ended.append)
+        await asyncio.sleep(1)
+        assert ended == [task]
+
+    assert await run_asyncio(attempt(body)) is None
