@@ -64,7 +64,9 @@ class TableAccess:
             ConfigurationError: the database is private, or the engine needs an ``apps_loop``.
         """
         engine = self._sync_engine
-        if engines.is_private(engine):
+        # A creator may open a file that the URL does not name.
+        may_open_file = engines.has_own_creator(engine) and type(engine.pool) is not sql.StaticPool
+        if engines.is_private(engine) and not may_open_file:
             raise fa.ConfigurationError("the database has only the application's connection")
         has_room = pool_capacity(engine.pool) is not None and not _is_better_bypassed(engine)
         if engine.dialect.name == "sqlite":

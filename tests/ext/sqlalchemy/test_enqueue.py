@@ -3,6 +3,7 @@
 import asyncio
 import os
 import socket
+import sqlite3
 from contextlib import contextmanager, suppress
 from types import SimpleNamespace
 
@@ -196,6 +197,17 @@ def test_the_look_into_the_outbox_needs_no_lock_of_sqlite(site, outage, tmp_path
     with remote_node(tmp_path / "node", monkeypatch), site.engine.begin() as connection:
         task.enqueue().result(30)
         assert begun == [connection]
+
+
+def test_a_task_follows_in_a_file_that_only_a_creator_names(site, outage, tmp_path, monkeypatch):
+    """The engine's URL looks like that of a database in memory."""
+    path = site.engine.url.database
+    engine = sql.create_engine("sqlite://", creator=lambda: sqlite3.connect(path))
+    task = fa.App(databases=[Database(engine, sql.MetaData())], queues=SERIAL).task(do_nothing)
+    task.enqueue()
+    with remote_node(tmp_path / "node", monkeypatch):
+        task.enqueue()
+    assert site.rows() == 2
 
 
 def test_an_async_creator_is_called_in_the_loop_of_aenqueue(
