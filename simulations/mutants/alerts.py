@@ -71,3 +71,12 @@ def each_step_starts_an_alert(
     """A run forgets which errors it has reported."""
     original(self, run, step)
     self._errors.delete(run.run_id, "builtins.ValueError")
+
+
+@mutant(
+    Alerts._handler_before_restore,
+    rule="one_alert_per_failure",
+    test="tests/backups/test_first_entries.py::test_a_timeout_since_the_backup_starts_its_alert",
+)
+def restore_loses_an_alert(_original: Original, self: Alerts, _run: RunState) -> None:
+    """A run that times out before the restored node has announced its handler gets no alert."""

@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.machine.forks import decisions
+from flowactor.machine.forks import decisions, reuse
 from flowactor.machine.interaction.checkpoints import StepCheckpoints
 from flowactor.machine.requests import fork
 from flowactor.simulation.faults import Partition
@@ -95,3 +95,15 @@ def checkpoint_is_not_compared(original: Original, call: Any, origin: Any) -> tu
 def rerun_reuses_the_checkpoint(original: Original, question_id: str, **choice: bool) -> Any:
     """The state machine records every answer about a checkpoint as ``reuse``."""
     return original(question_id, **{**choice, "reuses": True})
+
+
+@mutant(
+    reuse._move_checkpoints,
+    rule="checkpoint_is_final",
+    test="tests/features/repair/test_doubtful_checkpoints.py"
+    "::test_the_answer_decides_about_checkpoints",
+)
+def renamed_step_loses_its_checkpoints(
+    original: Original, live: Any, run: Any, call: Any, source: Any
+) -> None:
+    """A renamed step keeps its idempotency key in a retry, but repeats its finished calls."""
