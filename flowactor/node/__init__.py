@@ -61,7 +61,6 @@ from flowactor.concurrency.bridge import (
 from flowactor.concurrency.bridge.event_loops import shielded
 from flowactor.concurrency.bridge.green_threads import refuse_starved_threads
 from flowactor.concurrency.bridge.inherited_context import InheritedContext
-from flowactor.concurrency.bridge.interrupts import ignoring_echo
 from flowactor.errors import (
     CallerError,
     ConfigurationError,
@@ -352,8 +351,7 @@ class Node:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool | None:
-        is_in_program = self._embedded and not self._is_simulated
-        with ignoring_echo() if is_in_program else nullcontext(), single_error():
+        with single_error():
             return await self._stack.__aexit__(kind, error, traceback)
 
     @asynccontextmanager

@@ -15,7 +15,6 @@ from flowactor._support.fork_safety import after_fork, notice_fork
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import LoopPortal, OwnThread
 from flowactor.concurrency.bridge.inherited_context import InheritedContext
-from flowactor.concurrency.bridge.interrupts import ignoring_echo
 from flowactor.errors import CallerError
 from flowactor.limits import WORKER_LEASE_SECONDS, WORKER_SLOTS
 from flowactor.observability import Observer, ignore
@@ -112,7 +111,7 @@ class Worker:
     def stop(self) -> None:
         """Drain the worker and stop it. Does nothing if it is not running."""
         notice_fork()
-        with ignoring_echo(), self._lock:
+        with self._lock:
             thread = self._thread
             self._thread = None
             _STARTED.discard(self)
