@@ -128,8 +128,7 @@ def retry(
         back_off: the waits between the attempts.
         attempts: the maximum number of calls.
         when: decides whether to retry after a given error. By default every error is retried,
-            unless ``function`` has called an at-most-once step. Nothing is retried after a step
-            with ``maximum_attempts=1`` was interrupted.
+            unless ``function`` has called an at-most-once step.
     """
     if type(attempts) is not int or attempts < 1:
         raise ConfigurationError(
@@ -140,14 +139,13 @@ def retry(
     async def call(*args: P.args, **kwargs: P.kwargs) -> R:
         failed = 0
         unrepeatable = list[str]()  # the at-most-once steps that ``function`` has called
-        interrupted = list[str]()  # its single attempts whose outcome is unknown
         while True:
             try:
-                with noting_at_most_once(unrepeatable, interrupted):
+                with noting_at_most_once(unrepeatable):
                     return await function(*isolated(args), **isolated(kwargs))
             except Exception as error:
                 failed += 1
-                if failed >= attempts or interrupted:
+                if failed >= attempts:
                     raise
                 may_retry = not unrepeatable if when is None else when(error)
                 if not may_retry:

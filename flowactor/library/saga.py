@@ -158,9 +158,8 @@ def saga() -> Saga:
     that were cancelled or have timed out first get their ``cancel_timeout`` to end.
 
     A compensation is retried first by its retry policy, and then with a backoff from 1 second to 10
-    minutes. It is not retried if it raises ``InvalidInput`` or ``WorkflowMisuse``, has called an
-    at-most-once step, or a step with ``maximum_attempts=1`` was interrupted in it. Its error is
-    then raised after the other compensations have run.
+    minutes. It is not retried if it raises ``InvalidInput`` or ``WorkflowMisuse``, or has called an
+    at-most-once step. Its error is then raised after the other compensations have run.
 
     The wait before the compensations covers every step that was called inside the block, and a
     child that the compensation ``child.cancel`` cancels. Each ``cancel_timeout`` counts from when
@@ -207,13 +206,13 @@ async def _until_done(
 
     Returns:
         The error of a compensation that must not be repeated: the call is wrong, or it has called
-        an at-most-once step, or its single attempt was interrupted.
+        an at-most-once step.
     """
     seconds = _PAUSE_SECONDS_MIN
     at_most_once_steps = list[str]()
     while True:
         try:
-            with noting_at_most_once(at_most_once_steps, at_most_once_steps):
+            with noting_at_most_once(at_most_once_steps):
                 begun: object = undo(*args)
                 if inspect.isawaitable(begun):  # a lambda may have done its work already
                     await begun

@@ -11,11 +11,9 @@ from flowactor import flows
 from flowactor.codec.record_layouts import level_of_fields
 from flowactor.extending import Reason, give_reason, mark_transactional
 from flowactor.limits import OLDEST_LEVEL
-from flowactor.machine.commands import ScheduleStep
 from flowactor.protocol.validation import readable_at
 from tests.cluster.harness import OUTSIDE, cluster
 from tests.cluster.upgrading import upgrade
-from tests.workflow.driver import Driver
 
 SINGLE = fa.RetryPolicy(maximum_attempts=1)
 
@@ -59,10 +57,6 @@ HANGING = {
     "two attempts": single.options(retry=fa.RetryPolicy(maximum_attempts=2)),
     "once": fa.step(retry=SINGLE)(in_transaction),
     "flows.retry": flows.retry(single, flows.linear(1), attempts=2),
-    "flows.retry with when": flows.retry(single, flows.linear(1), attempts=2, when=bool),
-    "timeout in flows.retry": flows.retry(
-        single.options(start_to_close=1), flows.linear(1), attempts=2
-    ),
     "timeout": single.options(start_to_close=1),
 }
 
@@ -111,9 +105,8 @@ async def restarted(nodes):
         ("fail on error", "done", 2),
         ("two attempts", "done", 2),
         ("once", "done", 2),
-        ("flows.retry", "StepOutcomeUnknown", 1),
-        ("flows.retry with when", "StepOutcomeUnknown", 1),
-        ("compensation", "StepOutcomeUnknown", 1),
+        ("flows.retry", "done", 2),
+        ("compensation", "done", 2),
     ],
 )
 async def test_a_crash_repeats_all_but_a_single_attempt(
@@ -127,21 +120,6 @@ async def test_a_crash_repeats_all_but_a_single_attempt(
         assert (await run.result(), OUTSIDE.count("body")) == (result, calls)
         assert len(OUTSIDE.keys("body")) == 1
         assert await reasons(run) == ["owner_lost"]
-
-
-async def test_flows_retry_calls_a_single_attempt_again_after_an_error(tmp_path, autojump_clock):
-    """Only an unknown outcome stops it."""
-    async with cluster(tmp_path, APP, 1) as nodes:
-        assert await nodes.client(1).execute(hanging, "timeout in flows.retry") == "done"
-
-
-@pytest.mark.parametrize(("level", "is_single"), [(12, False), (13, True)])
-def test_an_older_run_repeats_an_interrupted_compensation(level, is_single):
-    """Its saga would make a new call with a new key after an unknown outcome."""
-    driver = Driver(hanging, "compensation", level=level)
-    commands = [each for activation in driver.history for each in activation.commands]
-    (call,) = (x for x in commands if isinstance(x, ScheduleStep) and x.step[1] == "single")
-    assert call.retry.is_single == is_single
 
 
 async def test_a_single_attempt_times_out_like_any_other(tmp_path, autojump_clock):
