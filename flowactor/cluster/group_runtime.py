@@ -293,6 +293,7 @@ def _actor_factory(
             side=code,
             call=calls.caller(run_id),
             receivers=receivers,
+            queues=app.queues,
         )
 
     return make

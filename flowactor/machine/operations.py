@@ -15,6 +15,7 @@ from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
 from flowactor.levels import (
+    ANNOUNCED_FIELDS,
     ATTEMPT_REASONS,
     CHECKED_SIGNALS,
     ENDLESS_LOOPS_FAIL,
@@ -159,7 +160,9 @@ class ParkRun:
     ``is_mismatch`` says that the owner's code does not match the run's history or state, so a node
     with different code may recover the run. Otherwise an operator must resume it. With
     ``has_not_begun``, the owner has not called the task that a pattern has given an attempt, for
-    example because it lacks the key. The next owner then executes the same attempt.
+    example because it lacks the key. The next owner then executes the same attempt. With
+    ``keeps_slot``, the run only waits for a node with a new field, and must not be overtaken in its
+    queue.
     """
 
     run_id: RunId
@@ -167,6 +170,7 @@ class ParkRun:
     reason: str
     is_mismatch: bool = since(PARKED_RUNS_RECOVER, default=False)
     has_not_begun: bool = since(TASK_PATTERNS, default=False)
+    keeps_slot: bool = since(ANNOUNCED_FIELDS, default=False)
 
 
 @record(1000)

@@ -144,6 +144,16 @@ def every_node_has_the_newest_code(
 
 
 @mutant(
+    Ownership.park,
+    rule="parked_job_frees_its_slot",
+    test="tests/features/values/test_newer_fields.py::test_a_serial_queue_keeps_its_order",
+)
+def new_field_costs_the_slot(original: Original, ownership: Any, operation: Any) -> None:
+    """A deploy that adds a field changes the order of a serial queue."""
+    original(ownership, evolve(operation, keeps_slot=False))
+
+
+@mutant(
     new_fields.settled,
     rule="newer_field_is_not_dropped",
     test="tests/features/values/test_generated_deploys.py::test_no_field_is_lost_in_a_deploy",

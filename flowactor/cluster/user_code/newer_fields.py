@@ -22,6 +22,7 @@ from flowactor.codec.changes.kept_fields import Kept
 from flowactor.codec.payloads.context import CALL
 from flowactor.codec.payloads.types import type_name
 from flowactor.errors import Unavailable
+from flowactor.machine.owners.new_fields import AWAITS_FIELD
 from flowactor.workflow.engine.interpreter import RefusedCall
 from flowactor.workflow.known_fields import field_checksum
 
@@ -31,7 +32,7 @@ class NewerField(RefusedCall):
 
     @property
     def remedy(self) -> str:
-        return "The run continues on a node that has the field, as soon as one is available."
+        return AWAITS_FIELD
 
 
 class UnknownFields:

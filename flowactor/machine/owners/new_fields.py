@@ -28,12 +28,16 @@ about to be stopped.
 """
 
 from collections.abc import Collection, Mapping
+from typing import Final
 
 from attrs import evolve
 
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import NodeId
+
+AWAITS_FIELD: Final = "The run continues on a node that has the field, as soon as one is available."
+"""Part of the reason of a run that is parked for a new field."""
 
 
 @record(3180)

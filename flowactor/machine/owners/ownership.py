@@ -26,7 +26,8 @@ A script that calls ``resume`` after a fix may find the run already recovered, s
 
 A parked job gives its queue slot to the next one. But a restore parks every run until the new node
 has started, and the jobs of a serial queue would then change places. So runs keep their slots while
-no voter has announced itself (rule *restore_keeps_queue_order*).
+no voter has announced itself (rule *restore_keeps_queue_order*). A run of a serial queue also keeps
+its slot while it waits for a node with a new field, since a correct deploy can cause that.
 
 **Balance.** Work goes where there is capacity (rule *work_follows_capacity*). A run that starts
 stays on the node that took the request, which is fastest, unless another candidate has fewer busy
@@ -391,7 +392,7 @@ class Ownership:
         if operation.has_not_begun:
             self._live.steps.release(run)
         parking = Parking.MISMATCH if operation.is_mismatch else Parking.BY_OWNER
-        self._park(run, parking, operation.reason)
+        self._park(run, parking, operation.reason, keeps_slot=operation.keeps_slot)
         self._resume_at_its_level(run)
 
     def candidate_process(self, node: NodeId) -> str:
@@ -576,7 +577,9 @@ class Ownership:
         self._live.notices.append(notice(run.run_id, run.workflow_id, owner, run.epoch))
         restart_steps(self._live, run)
 
-    def _park(self, run: RunState, parking: Parking, reason: str) -> None:
+    def _park(
+        self, run: RunState, parking: Parking, reason: str, *, keeps_slot: bool = False
+    ) -> None:
         """Take a run from its owner, suspend its retries, and free the queue slots of its steps."""
         self._live.nodes.set_owner(run, NodeId(0))
         self._live.steps.unschedule_retries(run)
@@ -589,7 +592,7 @@ class Ownership:
         self._live.record(run, Parked(reason))
         task = self._live.retention.task_of(run)
         self._live.notices.append(RunParked(run.run_id, run.workflow_id, reason, task))
-        if not self.awaits_first_voter:
+        if not (self.awaits_first_voter or keeps_slot):
             step_aside_if_parked(self._live, run)
 
     def _try_to_continue(self, run: RunState, first: NodeId = NodeId(0)) -> bool:

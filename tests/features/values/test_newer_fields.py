@@ -156,6 +156,54 @@ async def test_a_crash_does_not_hand_a_new_field_to_old_code(tmp_path, autojump_
     assert ATTEMPTS == [1, 2]
 
 
+def ledger(*, has_field, concurrency):
+    """Return an app whose queue takes numbered entries, the class of an entry, and two ways to
+    book one.
+    """
+    Entry = dataclasses.make_dataclass("Entry", [("number", int), *[("memo", str, "")] * has_field])  # noqa: N806
+    Entry.__module__ = __name__
+
+    @fa.step(name="book")
+    async def book(entry: Entry) -> None:
+        await trio.sleep(1)
+        CHARGES.append(entry.number)
+
+    @fa.workflow(name="post")
+    async def post(entry: Entry) -> None:
+        await book(entry)
+
+    CHARGES.clear()
+    app = fa.App([book, post], queues=[fa.Queue("ledger", concurrency=concurrency)])
+    return app, Entry, {"job": book.run, "workflow": post}
+
+
+@pytest.mark.parametrize("kind", ["job", "workflow"])
+async def test_a_serial_queue_keeps_its_order(tmp_path, autojump_clock, kind):
+    """A run that waits for the node with the field keeps its slot."""
+    app, entry, starts = ledger(has_field=True, concurrency=1)
+    async with cluster(tmp_path, ledger(has_field=False, concurrency=1)[0]) as c:
+        await deploy(c, 1, app)
+        for number in range(8):
+            await c.client(1).start(starts[kind], entry(number), queue="ledger")
+        await c.client(2).start("post", {"number": 8}, queue="ledger")
+        await deploy(c, 1, app)
+        await c.until(lambda: len(CHARGES) == 9)
+        assert c.seen(RunParked)
+    assert list(range(9)) == CHARGES
+
+
+async def test_other_queues_continue_without_the_new_node(tmp_path, autojump_clock):
+    """The jobs that wait for it give their slots back."""
+    app, entry, starts = ledger(has_field=True, concurrency=2)
+    async with cluster(tmp_path, ledger(has_field=False, concurrency=2)[0]) as c:
+        await deploy(c, 1, app)
+        for number in range(8):
+            await c.client(1).start(starts["job"], entry(number), queue="ledger")
+        await c.stop(1)
+        await c.client(2).execute("post", {"number": 8}, queue="ledger")
+    assert 7 not in CHARGES
+
+
 async def test_a_message_in_progress_keeps_a_new_field(tmp_path, autojump_clock):
     """An actor's handler does not continue on an old node either."""
     new = release(has_field=True)
