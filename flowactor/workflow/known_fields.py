@@ -6,6 +6,7 @@ A field is given as a checksum of its name and its class's name. That keeps anno
 import zlib
 from collections.abc import Iterator
 from contextlib import suppress
+from types import FunctionType
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -30,15 +31,18 @@ def field_checksum(class_name: str, field: str) -> int:
 def known_fields(app: App) -> tuple[int, ...]:
     """The sorted checksums of the fields in inputs, messages, results and the state of actors."""
     if (known := _FIELDS.get(app)) is None:
-        hints = [hint for each in app.definitions for hint in _hints_in(each)]
+        resolved = set[FunctionType]()
+        hints = [hint for each in app.definitions for hint in _hints_in(each, resolved)]
         hints += app._values  # noqa: SLF001  # hidden only from users
         known = _FIELDS[app] = tuple(sorted(set(_checksums(hints))))
     return known
 
 
-def _hints_in(definition: WorkflowDefinition) -> Iterator[Any]:
+def _hints_in(definition: WorkflowDefinition, resolved: set[FunctionType]) -> Iterator[Any]:
     """The hints of a workflow, and of the steps, tasks and workflows that its code names. A class
     that the code names is a hint too, because it may be the type of a promise or a result.
+
+    ``resolved`` collects the helper functions, which many workflows may share.
     """
     handlers = (*definition.signals.values(), *definition.updates.values())
     queries = definition.queries.values()
@@ -47,12 +51,14 @@ def _hints_in(definition: WorkflowDefinition) -> Iterator[Any]:
     if isinstance(definition, ActorDefinition):
         yield from (*definition.hints.values(), *definition.init_hints.values())
     program = Program(definition.cls, definition.cls.__mro__)
-    for function in program.functions:
+    for function in set(program.functions) - resolved:
+        resolved.add(function)
         yield from hints_of(function)
     for item in program.objects:
         if issubclass(type(item), type):  # ``isinstance`` would evaluate lazy objects
-            if program.owns(item.__module__) and has_fields(item):
-                yield item
+            with suppress(Exception):  # a metaclass may raise anything for a missing attribute
+                if program.owns(item.__module__) and has_fields(item):
+                    yield item
         elif _is_ours(type(item)):  # a step or a task has the user's function
             body = getattr(item, "__dict__", {}).get("function")
             if body is not None and program.owns(getattr(body, "__module__", None)):
@@ -60,10 +66,12 @@ def _hints_in(definition: WorkflowDefinition) -> Iterator[Any]:
 
 
 def _checksums(hints: list[Any]) -> Iterator[int]:
+    """Search all hints together, because each of them may lead to most classes of the app."""
     seen = set[type]()
-    waiting = list({id(hint): hint for hint in hints}.values())
+    waiting = hints
     while waiting:
-        classes = classes_in(waiting.pop()) - seen
+        classes = classes_in(*waiting) - seen
+        waiting = []
         seen |= classes
         for cls in classes:
             # Hints are users' code, and a call reports one that cannot be resolved.

@@ -80,10 +80,10 @@ def was_sent(cls: type) -> bool:
     return cls in _SENT
 
 
-def classes_in(hint: Any) -> set[type]:
-    """The classes that a hint names, with their subclasses and the classes of their fields."""
+def classes_in(*hints: Any) -> set[type]:
+    """The classes that hints name, with their subclasses and the classes of their fields."""
     classes: set[type] = set()
-    waiting = [hint]
+    waiting = list(hints)
     seen = {}
     while waiting:
         item = waiting.pop()
