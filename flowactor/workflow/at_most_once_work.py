@@ -58,7 +58,7 @@ class AtMostOnceWork:
 
     def _is_at_most_once(self, item: object) -> bool:
         """True for such a step or task, and for a policy that gives a call a single attempt."""
-        if of_task := getattr(type(item), "__flowactor_at_most_once__", None):
+        if of_task := inspect.getattr_static(type(item), "__flowactor_at_most_once__", None):
             return bool(of_task(item))
         # ``isinstance`` would evaluate lazy objects, such as Django's settings.
         if issubclass(type(item), Step):

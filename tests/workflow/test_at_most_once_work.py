@@ -134,3 +134,19 @@ def test_a_single_attempt_may_be_reached_indirectly(call, is_held):
 
     work = AtMostOnceWork(fa.App([order, payout]))
     assert ("order" in work.types) == is_held
+
+
+def test_a_class_may_raise_any_error_for_a_missing_attribute():
+    """The search reaches the objects of any class, and must not fail the relay."""
+
+    class FromEnvironment(type):
+        def __getattr__(cls, name):
+            raise KeyError(name)
+
+    settings = SimpleNamespace(inner=FromEnvironment("Settings", (), {})())
+
+    @fa.workflow
+    async def pay() -> str:
+        return str(settings)
+
+    assert not AtMostOnceWork(fa.App([pay])).types
