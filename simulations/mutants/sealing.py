@@ -59,28 +59,34 @@ def _as_is(advance: Any) -> tuple[Any, bytes]:
 
 
 @_leak(HostedRun.recorded)
-def activation_of_a_run_is_plain(original: Original, run: HostedRun, advance: Any) -> Any:
+def activation_of_a_run_is_plain(
+    original: Original, run: HostedRun, advance: Any, level: int
+) -> Any:
     """Only the activations of keyed actors are encrypted."""
-    return original(run, advance) if run._source.info.version == ACTOR_VERSION else _as_is(advance)
+    is_actor = run._source.info.version == ACTOR_VERSION
+    return original(run, advance, level) if is_actor else _as_is(advance)
 
 
 @_leak(HostedRun.recorded)
-def activation_of_an_actor_is_plain(original: Original, run: HostedRun, advance: Any) -> Any:
+def activation_of_an_actor_is_plain(
+    original: Original, run: HostedRun, advance: Any, level: int
+) -> Any:
     """The activations of keyed actors are not encrypted."""
-    return _as_is(advance) if run._source.info.version == ACTOR_VERSION else original(run, advance)
+    is_actor = run._source.info.version == ACTOR_VERSION
+    return _as_is(advance) if is_actor else original(run, advance, level)
 
 
 @_leak(HostedRun.recorded)
-def step_result_is_plain(original: Original, run: HostedRun, advance: Any) -> Any:
+def step_result_is_plain(original: Original, run: HostedRun, advance: Any, level: int) -> Any:
     """The commands of an activation are encrypted, but not the step results that it consumed."""
-    stored, encoded = original(run, advance)
+    stored, encoded = original(run, advance, level)
     return _as_is(evolve(stored, consumed=advance.consumed)) if encoded else (stored, encoded)
 
 
 @_leak(HostedRun.recorded)
-def error_of_a_saga_is_plain(original: Original, run: HostedRun, advance: Any) -> Any:
+def error_of_a_saga_is_plain(original: Original, run: HostedRun, advance: Any, level: int) -> Any:
     """The mark of a saga keeps the message of the error that started its compensations."""
-    stored, encoded = original(run, advance)
+    stored, encoded = original(run, advance, level)
     pairs = zip(advance.commands, stored.commands, strict=True)
     commands = tuple(a if isinstance(a, MarkUndo) else b for a, b in pairs)
     return _as_is(evolve(stored, commands=commands)) if encoded else (stored, encoded)
