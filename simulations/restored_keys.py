@@ -12,6 +12,7 @@ from flowactor.simulation.faults import Disaster
 from flowactor.simulation.generate.scenarios import draw_fault_plan
 from flowactor.simulation.scenario import Scenario, Start
 from flowactor.simulation.world import current_world
+from flowactor.workflow.steps.definition import keyed_as
 
 SECONDS: Final = 3.0
 BEGIN: Final = 1.0
@@ -22,6 +23,13 @@ PAYMENTS: Final = 4
 async def charge(cents: int) -> None:
     """All calls have the same arguments. Only their context tells them apart."""
     call = (fa.current_context()["payment"], fa.step_info().workflow_type, cents)
+    await current_world().ledger(DISTINCT_CALLS).record(call, key=fa.step_info().idempotency_key)
+
+
+@fa.step
+async def charge_fee(cents: int, _due: float) -> None:
+    """As for a prepared task, its call contains a time that a restore changes."""
+    call = (fa.current_context()["payment"], "fee", cents)
     await current_world().ledger(DISTINCT_CALLS).record(call, key=fa.step_info().idempotency_key)
 
 
@@ -53,6 +61,7 @@ class Payer:
         with fa.context(payment=f"{fa.workflow_info().workflow_id} {left}"):
             await charge(100)
             await fa.get_actor(Cashier, "only").signal(Cashier.pay)
+            await keyed_as(charge_fee, 5)(5, fa.now().timestamp())
         if left > 1:
             fa.continue_as_new(self.run, pause, left - 1)
 

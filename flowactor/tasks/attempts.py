@@ -21,13 +21,7 @@ from flowactor.extending import (
     is_transactional,
     reason_for,
 )
-from flowactor.tasks.jobs import (
-    NOT_ENQUEUED,
-    OUTDATED_KEY,
-    PRESENT_TASK_KEY,
-    Job,
-    fitted_at_enqueue,
-)
+from flowactor.tasks.jobs import OUTDATED_KEY, PRESENT_TASK_KEY, Job, fitted_at_enqueue
 from flowactor.tasks.options import TaskOptions
 from flowactor.tasks.sources import BoundJob, TaskSource, current_job
 from flowactor.workflow.contexts import current_context
@@ -127,7 +121,7 @@ def _is_repeated(error: BaseException, options: TaskOptions, *, has_returned: bo
 
 def _check_expiry(bound: BoundJob) -> None:
     job, expires = bound.job, bound.options.expires
-    if expires is None or job.enqueued_at == NOT_ENQUEUED:  # it has begun without the option
+    if expires is None:
         return
     due = max(job.enqueued_at.timestamp(), (job.run_after or job.enqueued_at).timestamp())
     waited = wall_time().timestamp() - due

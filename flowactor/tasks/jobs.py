@@ -7,10 +7,8 @@ from typing import Annotated, Any, Final
 from flowactor.codec.payloads.json_like import JSON_LIKE
 from flowactor.workflow.contexts import current_context
 
-FILLED_IN: Final = ("job.run_after", "job.enqueued_at")
-"""The run of a stored call may fill in these times, so they can differ in a retry or after an edit
-of the option ``expires``.
-"""
+FILLED_IN: Final = ("job.run_after",)
+"""The run of a stored call sets this field to the current time, so it differs in a retry."""
 NOT_ENQUEUED: Final = datetime(1970, 1, 1, tzinfo=UTC)
 """The ``enqueued_at`` in a call that is stored, as by a schedule. Its run has the real time."""
 OUTDATED_KEY: Final = "flowactor.outdated_call"

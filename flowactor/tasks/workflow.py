@@ -58,6 +58,7 @@ from flowactor.workflow import (
 )
 from flowactor.workflow.definition import with_kinds
 from flowactor.workflow.starting.scheduled_time import scheduled_time
+from flowactor.workflow.steps.definition import keyed_as
 
 JobStep = Step[[Job], Any]
 
@@ -101,7 +102,7 @@ def task_workflow(host: TaskHost) -> object:
         checks_arguments = fitted_at_enqueue(job.task)
         is_scheduled = scheduled_time() is not None
 
-        def find() -> tuple[JobStep, dict[str, str], bool]:
+        def find() -> tuple[JobStep, dict[str, str]]:
             current = job
             if is_scheduled:
                 current = current_job(host, job, workflow_id, checks_arguments=checks_arguments)
@@ -114,14 +115,14 @@ def task_workflow(host: TaskHost) -> object:
             notes = {} if current is job else {OUTDATED_KEY: workflow_id}
             if current.task != job.task and not job.backend:  # a process has no app to search
                 notes[PRESENT_TASK_KEY] = current.task
-            return found, notes, bound.options.expires is not None
+            return found, notes
 
         # If ``find`` fails, the run is parked. Only the replay of an older run continues, and it
         # must still call a step of the same name.
-        run_task, notes, may_expire = require_code(find) or (unknown_task, {}, True)
-        # The step's idempotency key depends on its arguments, and a restored cluster would fill in
-        # other times. So a job gets them only if something reads them, as Django's results do.
-        if job.enqueued_at == NOT_ENQUEUED and (may_expire or job.backend or is_scheduled):
+        run_task, notes = require_code(find) or (unknown_task, {})
+        if job.enqueued_at == NOT_ENQUEUED:
+            if not is_scheduled:  # a restored cluster would fill in other times
+                run_task = keyed_as(run_task, job)
             job = _with_times(job)
         if not notes:
             return await run_task(job)

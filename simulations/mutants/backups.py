@@ -10,6 +10,7 @@ from flowactor.machine.messages import starts
 from flowactor.protocol.backups import Held, HoldWrites, NoCut, ReleaseWrites
 from flowactor.simulation.scenario import Depth
 from flowactor.workflow.engine.scheduler import Scheduler
+from flowactor.workflow.steps import definition
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
 from simulations.restored_keys import draw_restored_keys
@@ -66,6 +67,12 @@ RESTORED_KEYS: Final = Workload(draw_restored_keys, Depth.NODE)
 @mutant(Scheduler.identity_of, rule="keys_survive_restores", workload=RESTORED_KEYS, seeds=6)
 def keys_follow_message_numbers(original: Original, scheduler: Any, task: Any, key: Any) -> bytes:
     """A call is identified by the number of its message, which a restore gives to another."""
+    return b""
+
+
+@mutant(definition._keyed_by, rule="keys_survive_restores", workload=RESTORED_KEYS, seeds=6)
+def task_key_contains_the_time(original: Original, plan: Any, signature: Any, level: int) -> bytes:
+    """A task's key depends on the time at which it became due."""
     return b""
 
 

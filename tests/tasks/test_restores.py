@@ -19,14 +19,14 @@ def charge(origin: str) -> None:
     KEYS.append((origin, fa.step_info().idempotency_key))
 
 
-def shop(**options):
+def shop():
     @fa.workflow(name="order")
     async def order() -> None:
         await fa.sleep(10)
         await task("workflow")
 
     app = fa.App([order])
-    task = app.task(**options)(charge)
+    task = app.task(charge)
     return app, task
 
 
@@ -58,30 +58,26 @@ async def test_a_prepared_task_keeps_its_idempotency_key(tmp_path, autojump_cloc
     assert (len(KEYS), len(set(KEYS))) == (4, 2)
 
 
-async def test_expires_may_be_added_while_a_prepared_task_waits_for_a_retry(
+async def test_a_prepared_task_keeps_its_key_through_a_restart_and_a_retry(
     tmp_path, autojump_clock
 ):
-    """Its call has no times, so it neither expires nor differs from its history."""
-    attempts = []
+    """A replay and a fork both derive the key from the recorded call."""
+    keys = []
+    app = fa.App()
 
-    def app_with(**options):
-        app = fa.App()
+    @app.task(retry=fa.RetryPolicy(maximum_attempts=2, initial_interval=30))
+    def send() -> None:
+        keys.append(fa.step_info().idempotency_key)
+        if len(keys) < 3:
+            raise ConnectionError
 
-        @app.task(**options)
-        def send() -> None:
-            attempts.append(fa.step_info().attempt)
-            if len(attempts) == 1:
-                raise fa.RetryAfter(20)
-
-        return app, send
-
-    app, send = app_with()
     async with cluster(tmp_path, app, 1) as c:
         await trio.sleep(1)
         await c.client(1).start(fa.call(send), id="mail")
         await trio.sleep(5)
         await c.stop()
-        await c.start(app=app_with(expires=3600)[0])
-        with trio.fail_after(100):
-            await c.client(1).get_handle("mail").result()
-    assert attempts == [1, 2]
+        await c.start()
+        run = c.client(1).get_handle("mail")
+        await run.wait()
+        await (await run.fork()).result()
+    assert (len(keys), len(set(keys))) == (3, 1)

@@ -81,7 +81,7 @@ def key_prefix_of(run_id: RunId, run_level: int, call: ScheduleStep) -> RunId:
     """Like ``key_prefix``, for a command of any level. Below level 7, it is the run's id."""
     if run_level < STABLE_KEYS:
         return run_id
-    return RunId(key_prefix(run_id, call.step, call.identity, call.arguments))
+    return RunId(key_prefix(run_id, call.step, call.identity, call.keyed_by or call.arguments))
 
 
 def key_of_step(run_id: str, step: StepKey, prefix: str) -> str:
