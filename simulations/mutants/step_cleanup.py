@@ -8,6 +8,7 @@ from flowactor.cluster.attempts.saga_bodies import SagaBodies
 from flowactor.cluster.attempts.step_reports import StepReports
 from flowactor.limits import CLEANUP_RENEWALS_MAX
 from flowactor.machine.execution import run_timeouts, steps
+from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.state import StepState
 from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Depth, Scenario
@@ -66,11 +67,11 @@ async def saga_does_not_wait(
 
 
 @mutant(run_timeouts.reach_deadline, rule="timeout_allows_cleanup", workload=STEP_CLEANUP)
-def timeout_skips_cleanup(original: Original, live: Any, run: Any) -> None:
+def timeout_skips_cleanup(original: Original, live: Any, run: Any, **details: bool) -> None:
     """A run that times out gets no time for its cleanup."""
-    original(live, run)
+    original(live, run, **details)
     if run.status.is_open:
-        original(live, run)
+        original(live, run, **details)
 
 
 @mutant(run_timeouts.close_if_timed_out, rule="timeout_allows_cleanup", workload=STEP_CLEANUP)
@@ -98,13 +99,13 @@ def drain_uses_up_a_compensation(original: Original, live: Any, run: Any) -> boo
 
 
 @mutant(
-    run_timeouts._awaits_node,
+    Ownership.precedes_restore,
     rule="timeout_allows_cleanup",
-    test="tests/cluster/runs/test_cleanup.py::test_a_restored_run_cleans_up_at_its_timeout",
+    test="tests/machine/dormancy/test_rules.py::test_a_run_that_wakes_late_after_a_restore",
 )
-def restore_skips_cleanup(original: Original, run: Any) -> bool:
-    """A restored run times out before a node has its code, and so does not clean up."""
-    return False
+def restore_undoes_finished_work(original: Original, ownership: Ownership, time_ns: int) -> bool:
+    """A dormant run that has completed in the lost cluster compensates in the restored one."""
+    return ownership.awaits_first_voter
 
 
 @mutant(run_timeouts.is_timing_out, rule="timeout_allows_cleanup", workload=LATE_SIGNAL)

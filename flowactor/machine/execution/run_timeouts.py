@@ -3,7 +3,9 @@
 At its deadline, the run is cancelled and gets a second deadline. It closes as ``timed_out`` when
 its code ends, whatever the outcome is, or else at the second deadline. A run that has nothing to
 clean up, or that is paused or parked, closes at once. So does a run that began below level 13.
-The exception is a run that is parked only until a node has its code, as all are after a restore.
+
+A run whose timeout has passed between a backup and its restore also closes at once. It may have
+completed in the lost cluster, so only an operator can tell whether its work should be undone.
 
 If the second deadline is noticed late, the cluster was down, and the run gets its time again. The
 same holds if no node has its code, or if its owner has left its events or steps waiting, as the
@@ -47,15 +49,22 @@ class TimingOut:
 
 
 TIMING_OUT: Final = ResidentTable[TimingOut]("timing_out")
+_NOT_UNDONE: Final = (
+    ", which passed before the cluster was restored. It has not cleaned up or compensated, because"
+    " it may have completed in the lost cluster"
+)
 
 
-def reach_deadline(live: "LiveState", run: RunState) -> None:
+def reach_deadline(live: "LiveState", run: RunState, *, precedes_restore: bool) -> None:
     """Handle a run's deadline, which has passed."""
     if timing_out := live.records.table(TIMING_OUT).get(run.run_id):
         _reach_second_deadline(live, run, timing_out)
         return
     reason = live.timeout_reason(run)
-    if not _can_clean_up(live, run):
+    can_clean_up = _can_clean_up(live, run)
+    if can_clean_up and precedes_restore:
+        reason += _NOT_UNDONE
+    if not can_clean_up or precedes_restore or _awaits_node(run):
         live.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
         return
     _allow_cleanup(live, run, TimingOut(reason))

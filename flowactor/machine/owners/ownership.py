@@ -58,6 +58,7 @@ from flowactor.levels import (
     QUOTED_IDS,
     RESTORED_QUEUES,
     SOLE_SUSPECTS,
+    TIMEOUT_CLEANUP,
     VOTERS_DECIDE,
 )
 from flowactor.limits import (
@@ -95,6 +96,7 @@ from flowactor.machine.owners.waits import LONG_WAIT_NS
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.run_records import StoredTable
 from flowactor.machine.rows.schema import declare_table
+from flowactor.machine.rows.tables import META
 from flowactor.machine.state import Parking, RegisteredNode, RunState, StepState
 from flowactor.ports import RowReader, RowWrite
 
@@ -108,6 +110,7 @@ class Recovered:
 
 
 RECOVERIES: Final = StoredTable[Recovered]("recoveries")
+_RESTORE_KEY: Final = ("restore",)
 
 
 class Ownership:
@@ -122,12 +125,20 @@ class Ownership:
         self._stored = tuple(node for (node,) in rows.scan(VOTERS.name))
         self.voters = self._stored or tuple(sorted(voters))
         self.is_restoring = False  # set only in a stopped node, whose log is never applied again
+        # When the node of a restore announced itself. Only dormant runs need this, because the
+        # deadlines of all other runs are handled before that announcement.
+        _, self._restored_ns, _ = rows.get(META.name, _RESTORE_KEY) or (0, 0, b"")
+        self._stored_restored_ns = self._restored_ns
 
     @property
     def awaits_first_voter(self) -> bool:
         """True while no run can execute, because a restore has replaced all voters."""
         has_level = self._live.level >= RESTORED_QUEUES
         return self.is_restoring or (has_level and not self.announced_voters())
+
+    def precedes_restore(self, time_ns: int) -> bool:
+        """True if this time, which has passed, came before a restored cluster could run code."""
+        return time_ns <= self._restored_ns or self.awaits_first_voter
 
     def announced_voters(self) -> list[RegisteredNode]:
         """The voters that have announced themselves, by id, whether or not they are alive."""
@@ -289,6 +300,8 @@ class Ownership:
             for _, run in sorted(self._live.parked.items()):
                 release_slots(self._live, run)
                 step_aside_if_parked(self._live, run)
+            if self._live.level >= TIMEOUT_CLEANUP and self._live.dormant.totals:
+                self._restored_ns = self._live.clock_ns
 
     def _note_fields(self, operation: AnnounceNode) -> None:
         nodes = self._live.nodes
@@ -623,11 +636,16 @@ class Ownership:
             for node in sorted({*self._stored} ^ {*self.voters}):
                 yield RowWrite(VOTERS.name, (node,), () if node in self.voters else None)
             self._stored = self.voters
+        if self._stored_restored_ns != self._restored_ns:
+            yield RowWrite(META.name, _RESTORE_KEY, (self._live.level, self._restored_ns, b""))
+            self._stored_restored_ns = self._restored_ns
 
     def digestible(self) -> list[Any]:
-        """Plain values that are equal exactly if the voters and their loads are equal."""
+        """Plain values that are equal exactly if the voters, their loads and the restore are."""
         busy = self._live.load.busy if self._live.level >= BALANCED_OWNERS else {}
-        return [*self.voters, *sorted((node, len(runs)) for node, runs in busy.items() if runs)]
+        loads = sorted((node, len(runs)) for node, runs in busy.items() if runs)
+        restore = [(*_RESTORE_KEY, self._restored_ns)] if self._restored_ns else []
+        return [*self.voters, *loads, *restore]
 
 
 def _crashing_task_reason(run: RunState, task: str) -> str:

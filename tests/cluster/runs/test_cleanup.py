@@ -174,14 +174,8 @@ async def test_the_cleanup_of_a_timeout_survives_a_restart(tmp_path, autojump_cl
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("seconds_without_code", "done"),
-    [(0, ["charge", "refund"]), (200, ["charge", "refund"]), (900, ["charge"])],
-)
-async def test_a_restored_run_cleans_up_at_its_timeout(
-    tmp_path, autojump_clock, seconds_without_code, done
-):
-    """It is parked until a node has its code, and waits a limited time for such a node."""
+async def test_a_restore_does_not_undo_an_expired_run(tmp_path, autojump_clock):
+    """It may have completed in the lost cluster. A retry that is cancelled does undo it."""
     store = MemoryStore()
     async with cluster(tmp_path, APP, 1) as c:
         await c.client(1).start(order, "plain", id="order", timeout=30)
@@ -189,12 +183,27 @@ async def test_a_restored_run_cleans_up_at_its_timeout(
         backup = await c.client(1).backup(store)
     await trio.sleep(100)
     restore(store, backup, InlineDisk(tmp_path / "1"))
-    if seconds_without_code:
-        async with new_node(MemoryNetwork(), tmp_path, 1, fa.App([])):
-            await trio.sleep(seconds_without_code)
     async with new_node(MemoryNetwork(), tmp_path, 1, APP) as node:
-        ended = await node.client.get_handle("order").wait()
-        assert (ended.status.value, effects()) == ("timed_out", done)
+        run = node.client.get_handle("order")
+        with pytest.raises(fa.WorkflowTimedOut, match="may have completed in the lost cluster"):
+            await run.result()
+        assert effects() == ["charge"]
+        retry = await run.fork()
+        await retry.cancel()
+        await retry.wait()
+        assert effects() == ["charge", "refund"]
+
+
+@pytest.mark.long
+async def test_a_run_without_a_node_times_out_at_once(tmp_path, autojump_clock):
+    """Its parent and its caller must not wait for code that a deploy has removed."""
+    async with cluster(tmp_path, APP, 1) as c:
+        await c.client(1).start(order, "plain", id="order", timeout=60)
+        await trio.sleep(3)
+        await c.stop()
+        await c.start(app=fa.App([booking, do]))
+        with trio.fail_after(60):
+            assert (await c.client(1).get_handle("order").wait()).status.value == "timed_out"
 
 
 @pytest.mark.long

@@ -119,6 +119,27 @@ def with_sleepers(rows, count, timeout_ns=0):
     return machine
 
 
+@pytest.mark.parametrize(("timeout_seconds", "cleans_up"), [(110, False), (210, True)])
+def test_a_run_that_wakes_late_after_a_restore(timeout_seconds, cleans_up):
+    """It cleans up only if its timeout came after the restore, also across a restart."""
+    rows = Rows()
+    machine = with_sleepers(rows, WAKES_AT_ONCE_MAX + 1, timeout_ns=timeout_seconds * SECOND)
+    machine.restored(1, 2)
+    rows.write(machine.take_writes())
+    machine = Machine((2,), rows)
+    apply(machine, 200 * SECOND, AnnounceNode(2, "", (("T", 1),)))
+    (late,) = machine.dormant
+    rows.write(machine.take_writes())
+    restarted = Machine((2,), rows)
+    assert restarted.digest() == machine.digest()
+    apply(restarted, 201 * SECOND)
+    apply(restarted, 220 * SECOND)
+    open_runs = [run for run in restarted.runs.values() if run.status.is_open]
+    assert late not in restarted.dormant
+    assert (late in {run.run_id for run in open_runs if run.cancel_requested}) is cleans_up
+    assert bool(open_runs) is cleans_up
+
+
 def test_a_restart_and_a_failover_do_not_touch_dormant_runs():
     """They read and write equally many rows for any number of runs."""
     costs = set()
