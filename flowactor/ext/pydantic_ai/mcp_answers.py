@@ -36,15 +36,17 @@ client lacks, and an unknown method.
 """
 _ANY_404: Final = "Not Found"
 """The SDK makes up an unknown method with this message if a 404 has no JSON-RPC error."""
-_NO_ANSWER: Final = (-32700, -32800, -32001, 408, 32600)
-"""The error codes for an unreadable message, a cancelled request and a timeout, followed by the
-codes that version 1 of the SDK uses for a timeout and a lost session.
+_NO_ANSWER: Final = (-32700, -32800, 408, 32600)
+"""The error codes for an unreadable message and a cancelled request, followed by the codes that
+version 1 of the SDK uses for a timeout and a lost session.
 """
-_CLOSED: Final = -32000
-_CLOSED_TEXT: Final = re.compile(
-    r"Connection closed$|SSE stream|HTTP request failed|Failed to send"
-)
-"""Servers use the code of a closed connection for the errors of their tools too."""
+_NO_ANSWER_TEXTS: Final = {
+    -32000: re.compile(r"^(Connection closed$|SSE stream|HTTP request failed|Failed to send)"),
+    -32001: re.compile(r"timed out|timeout", re.IGNORECASE),
+}
+"""Servers use the codes of a closed connection and of a timeout for the errors of their tools too,
+so the message decides.
+"""
 
 
 @dataclass
@@ -92,9 +94,9 @@ def _is_answer(error: Any, request: _Request) -> bool:
     """True if the server has sent this JSON-RPC error in reply to the request."""
     if request.status != HTTPStatus.OK:
         return (request.status, error.code) in _REFUSALS and error.message != _ANY_404
-    is_closed = error.code == _CLOSED and _CLOSED_TEXT.match(error.message)
+    is_lost = error.code in _NO_ANSWER_TEXTS and _NO_ANSWER_TEXTS[error.code].search(error.message)
     is_message = request.content_type.startswith(_MESSAGE_TYPES)
-    return is_message and not is_closed and error.code not in _NO_ANSWER
+    return is_message and not is_lost and error.code not in _NO_ANSWER
 
 
 @cache

@@ -152,8 +152,8 @@ def test_a_toolset_can_be_used_by_one_node_after_another(tmp_path):
             assert "450" in node.client.execute(workflow.run, "Is there any tea?")
 
 
-def rpc_error(status, code):
-    error = {"code": code, "message": "upstream connect error"}
+def rpc_error(status, code, message="upstream connect error"):
+    error = {"code": code, "message": message}
     return JSONResponse({"jsonrpc": "2.0", "id": None, "error": error}, status)
 
 
@@ -162,12 +162,14 @@ FROM_THE_PROXY = {
     "202": PlainTextResponse("", 202),
     "502 with a JSON-RPC error": rpc_error(502, -32603),
     "400 for a session": rpc_error(400, -32000),
+    "a timeout with 200": rpc_error(200, -32001, "Request timed out"),
     "a page with 200": PlainTextResponse("maintenance"),
     "broken JSON": PlainTextResponse("{", media_type="application/json"),
 }
 FROM_THE_TOOL = {
     "internal error": MCPError(-32603, "the ledger is closed"),
     "invalid arguments": MCPError(-32602, "no such order"),
+    "the code of a timeout": MCPError(-32001, "Not found: 'order-7'"),
     "an error with the status 404": MCPError(-32601, "refunds are not offered"),
     "an error with the status 400": MCPError(-32021, "refunds need a confirmation"),
     "a text of the SDK": CallToolResult(
