@@ -32,7 +32,7 @@ class Page:
         path: the URL path, relative to the dashboard's root.
         answer: makes the response.
         method: ``POST`` for actions. Their form must come from the dashboard itself, and takes
-            effect once.
+            effect once unless the page is public.
         needs: the role that a visitor needs, or None for a public page.
         title: its name in the menu, if it appears there.
         shows_type: the menu has it only for visitors who may see this workflow type.

@@ -147,7 +147,8 @@ class _Answering:
                 raise Forbidden(_FOREIGN_FORM)
         if needs is not None:
             await visit.require(needs, "this page")
-        if self._page.method != "POST":
+        # A repeated login must not get an earlier response, whose cookie may have been logged out.
+        if self._page.method != "POST" or needs is None:
             return await self._page.answer(visit)
         # A request without the field does not come from a page, and repeats nothing.
         form = {ONCE_FIELD: self._site.entropy.token_hex(16), **visit.form}

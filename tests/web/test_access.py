@@ -176,6 +176,18 @@ def test_a_copied_cookie_ends_with_its_login(site, monkeypatch, end):
         assert copy.get("/").headers["location"].startswith("/login")
 
 
+def test_a_login_form_can_be_sent_again(site):
+    """Its token is checked each time, and it never returns a login that has ended."""
+    tokens = site.folder / "tokens"
+    tokens.write_text("")
+    with visit(site, "reader") as visitor:
+        assert visitor.send_form("/login", token="word", once="1").status_code == 403
+        tokens.write_text(Tokens.line_of("word", Account("ada", Role.ADMIN)))
+        for _ in range(2):
+            assert "ada · admin" in visitor.send_form("/login", token="word", once="1").text
+            assert "rita · reader" in visitor.send_form("/login", "/logout", once="2").text
+
+
 @pytest.mark.long
 def test_plain_visitors_log_in_while_a_cluster_changes_to_tls(site, tmp_path):
     """One port serves both kinds."""
