@@ -9,8 +9,9 @@ recorded before the body is submitted (``attempts.gate``). Such a body must ther
 the executor's queue. The standard library's pools work in order, so a pool first gets an empty
 probe. When that has run, the pool has room. All later jobs wait here until then.
 
-Other executors get no probes. A cluster that scales with its backlog, or that takes minutes to
-start each call, would then run only one body at a time.
+**Other executors** are not trusted as far. Dask runs a call again if its worker dies, so they get
+no bodies that must not be repeated. It also cancels a future whose body is running, so such a body
+counts as running for its whole ``cancel_timeout``.
 """
 
 import pickle
@@ -25,6 +26,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final
 
+import trio
 from attrs import define, evolve
 
 from flowactor._support.decimal_settings import current_settings, empty_context
@@ -155,6 +157,8 @@ class ExternalExecutor:
             )
         else:
             ready = self._ready(number)
+        if job.info.is_at_most_once and isinstance(ready, Executor) and not _is_pool(ready):
+            ready = encode_failure(_might_repeat(job.info.name, self._label))
         if isinstance(ready, Executor) and (gate := job.gate) and not gate.opened.done:
             self._approach_gate(job, number, gate, ready)
             return
@@ -175,12 +179,7 @@ class ExternalExecutor:
             self._settle(job, self._lost(f"did not accept step {job.info.name}", error, reason))
 
     def _approach_gate(self, job: Job, number: int, gate: StartGate, executor: Executor) -> None:
-        """Have the job's start recorded, which in a pool waits until there is room for it."""
-        if not isinstance(executor, futures.ThreadPoolExecutor | futures.ProcessPoolExecutor):
-            self._jobs.discard(job)  # ``begin`` adds it again, unless it is given up first
-            self._back.put(gate.ask, partial(self.begin, job))
-            self._back.flush()
-            return
+        """Have the job's start recorded as soon as the pool has room for it."""
         try:
             probe = self._probe = executor.submit(int)
         except Exception as error:  # noqa: BLE001  # a subclass may raise anything
@@ -257,7 +256,11 @@ class ExternalExecutor:
         future = self._futures.pop(job, None)
         if future is None:
             return  # it was abandoned
-        if future.cancelled():
+        if future.cancelled() and job.is_given_up and not _is_pool(executor):
+            self._jobs.discard(job)
+            self._back.put(trio.lowlevel.spawn_system_task, partial(_presume_ended, job))
+            self._back.flush()
+        elif future.cancelled():
             # The outcome None means that the body ended because the node had cancelled it.
             was_asked = job.is_given_up
             self._settle(job, None if was_asked else self._lost(f"cancelled step {job.info.name}"))
@@ -286,6 +289,24 @@ class ExternalExecutor:
         self._jobs.discard(job)
         self._back.put(job.settle, outcome)
         self._back.flush()
+
+
+def _is_pool(executor: Executor) -> bool:
+    return isinstance(executor, futures.ThreadPoolExecutor | futures.ProcessPoolExecutor)
+
+
+def _might_repeat(step: str, label: str) -> ConfigurationError:
+    return ConfigurationError(
+        f"step {step} must not be repeated, but the executor for the label {label!r} may run a call"
+        " again by itself. Run the step on a worker, a ThreadPoolExecutor or a ProcessPoolExecutor."
+        " If you only want to turn off the retries of errors, write retry=fa.FAIL_ON_ERROR"
+    )
+
+
+async def _presume_ended(job: Job) -> None:
+    """Settle a cancelled job whose end cannot be observed, once nothing waits for it any more."""
+    await trio.sleep(job.call.cancel_timeout + STEP_GRACE_SECONDS)
+    job.settle(None)
 
 
 @frozen(eq=False, repr=False)

@@ -183,9 +183,9 @@ class App:
 
     A step that must not be repeated is submitted to a ``ThreadPoolExecutor`` or a
     ``ProcessPoolExecutor`` only when the pool has room, so it survives a crash while it waits.
-    Later steps wait behind it, and that wait does not count toward their ``start_to_close``. With
-    any other executor, the node cannot tell a queued body from a running one, so both have an
-    unknown outcome after a crash.
+    Later steps wait behind it, and that wait does not count toward their ``start_to_close``. Any
+    other executor might repeat such a step by itself, so the step fails with
+    ``ConfigurationError`` instead of being submitted.
 
     Args:
         workflows: functions and classes decorated with ``@workflow``; may contain several versions

@@ -100,6 +100,11 @@ def pays(path: str) -> None:
         ledger.write("paid")
 
 
+@fa.step(on="engine", retry=fa.RetryPolicy(maximum_attempts=1))
+def pays_in_one_attempt(path: str) -> None:
+    pays.function(path)
+
+
 @fa.step(on="engine", retry=ONCE)
 def waits_and_dies(path: str) -> None:
     waits.function(path)
@@ -115,5 +120,13 @@ async def impatient(path: str) -> str:
     return "in time"
 
 
+@fa.workflow
+async def cleans_up(path: str) -> None:
+    try:
+        await waits.options(cancel_timeout=4)(path)
+    finally:
+        await fa.compute("clean up", os.getpid)
+
+
 STEPS = (mirror, fails_twice, sold_out, exits, beats, streams, watched, with_trio, with_asyncio)
-LISTED = (*STEPS, waits, dies_once, impatient, pays, waits_and_dies)
+LISTED = (*STEPS, waits, dies_once, impatient, cleans_up, pays, pays_in_one_attempt, waits_and_dies)

@@ -127,12 +127,31 @@ def test_a_cancelled_run_ends_without_its_body(client, tmp_path):
     assert client.execute(steps.mirror.run, Point(1, 2))[0] == Point(2, 1)
 
 
-def test_an_at_most_once_step_runs_once(client, tmp_path):
-    """Each body waits until its start is recorded."""
-    ledgers = [tmp_path / name for name in "abc"]
-    for run in [client.start(steps.pays.run, str(ledger)) for ledger in ledgers]:
+def test_cleanup_waits_for_a_cancelled_body(client, tmp_path):
+    """Dask cancels a future even if its body is running, so that does not prove its end."""
+    busy = tmp_path / "busy"
+    run = client.start(steps.cleans_up, str(busy))
+    until(busy.exists)
+    run.cancel()
+    with pytest.raises(fa.DeadlineExceeded):
+        run.result(timeout=1)
+    busy.unlink()
+    with pytest.raises(fa.WorkflowCancelled):
         run.result()
-    assert [ledger.read_text() for ledger in ledgers] == ["paid"] * 3
+
+
+@pytest.mark.parametrize("step", [steps.pays, steps.pays_in_one_attempt])
+def test_a_step_that_must_not_be_repeated(client, engine, tmp_path, step):
+    """In a pool, it waits until its start is recorded. Dask would repeat it if its worker died."""
+    ledgers = [tmp_path / name for name in "abc"]
+    for run in [client.start(step.run, str(ledger)) for ledger in ledgers]:
+        if engine == "dask":
+            with pytest.raises(fa.WorkflowFailed, match=r"ConfigurationError.*FAIL_ON_ERROR"):
+                run.result()
+        else:
+            run.result()
+    paid = [ledger.read_text() for ledger in ledgers if ledger.exists()]
+    assert paid == ([] if engine == "dask" else ["paid"] * 3)
 
 
 def test_a_replaced_step_runs_in_the_test(client):
