@@ -27,6 +27,7 @@ from flowactor.codec.payloads.types import (
     is_model,
     is_named_tuple,
     is_typed_dict,
+    is_union,
     origin_of,
 )
 from flowactor.codec.payloads.value_classes import announce
@@ -266,14 +267,14 @@ def _declared_hints(cls: Any) -> dict[str, Any]:
 
 def field_hints(hint: Any) -> dict[str, Any]:
     """The types of the fields of a class with fields, by name. ``Box[int]`` has the fields of
-    ``Box`` with ``int`` in place of the type variable. A hint that cannot be resolved becomes
-    ``Any`` (see ``unresolved_hints``).
+    ``Box`` with ``int`` in place of the type variable. If a hint cannot be resolved, the strings in
+    it become ``Any`` (see ``unresolved_hints``).
     """
     cls = origin_of(hint)
     try:
         hints = dict(_declared_hints(cls))
     except Exception:  # noqa: BLE001  # not cached, because a type may be defined later
-        hints, _ = resolvable_hints(cls)
+        hints = _partly_resolved_hints(cls)
     if is_named_tuple(cls):  # ``collections.namedtuple`` has no hints
         hints = dict.fromkeys(cls._fields, Any) | hints
     variables = _variables(hint)
@@ -283,6 +284,26 @@ def field_hints(hint: Any) -> dict[str, Any]:
             if field.allows_none:  # ``count: int = None``
                 hints[field.name] = Optional[bare(hints.get(field.name, Any))]  # noqa: UP045
     return hints
+
+
+def _partly_resolved_hints(cls: Any) -> dict[str, Any]:
+    hints, errors = resolvable_hints(cls)
+    for base in reversed(cls.__mro__):
+        written = read_annotations(base)
+        hints.update({name: _without_text(written[name]) for name in errors if name in written})
+    return hints
+
+
+def _without_text(hint: Any) -> Any:
+    """Replace the forward references in a hint, so that ``list["Line"]`` becomes ``list[Any]``."""
+    hint = bare(hint) if _has_text(hint) else hint
+    if isinstance(hint, str | typing.ForwardRef):
+        return Any
+    if origin_of(hint) is typing.Literal or not _has_text(hint):
+        return hint
+    origin: Any = typing.Union if is_union(hint) else origin_of(hint)
+    arguments = tuple(map(_without_text, typing.get_args(hint)))
+    return origin[arguments if len(arguments) > 1 else arguments[0]]
 
 
 @functools.cache

@@ -7,11 +7,15 @@ treated as if it had no hint, and its value is stored with the name of its type.
 Input from a caller is refused instead, since no work has been done for it yet. Without the hint, a
 ``"4.50"`` that stands for a ``Decimal`` would silently stay a string.
 
+If only a part of the hint is a string, the other parts still apply. So ``list["Line"]`` is read as
+``list[Any]``, which callers may fill.
+
 **Rejected alternative.** Refusing the ``App`` would also refuse programs that never store such an
 object, and would miss the steps that it does not list and the results without a hint.
 """
 
 import dataclasses
+import typing
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -19,8 +23,15 @@ import attrs
 
 from flowactor._support.lazy_annotations import resolvable_hints
 from flowactor.codec.payloads.context import CALL, level_in_effect
-from flowactor.codec.payloads.fields import field_names, layout_of
-from flowactor.codec.payloads.types import TypeMismatch, is_fielded, type_name
+from flowactor.codec.payloads.fields import field_hints, field_names, layout_of
+from flowactor.codec.payloads.kinds import fits
+from flowactor.codec.payloads.types import (
+    TypeMismatch,
+    is_any,
+    is_fielded,
+    is_union,
+    type_name,
+)
 from flowactor.levels import UNRESOLVED_HINTS
 from flowactor.limits import LEVEL
 
@@ -56,6 +67,8 @@ def untyped_attributes(cls: type) -> list[Any]:
 def refusing_old_runs(cls: type, encode: Callable[[Any], Any]) -> Callable[[Any], Any]:
     """Make the encoder of a class with such a hint fail in the runs in which it always has."""
     errors = hint_errors(cls)
+    if not (is_fielded(cls) and would_fail_in_cattrs(cls)):  # an undefined name was no obstacle
+        errors = {name: error for name, error in errors.items() if not isinstance(error, NameError)}
 
     def encode_or_refuse(value: Any) -> Any:
         if level_in_effect(LEVEL) < UNRESOLVED_HINTS:
@@ -72,10 +85,23 @@ def refusing_callers(cls: type, decode: Callable[[Any, Any], Any]) -> Callable[[
     def decode_or_refuse(plain: Any, hint: Any) -> Any:
         value = decode(plain, hint)
         if CALL.source:
-            _refuse_content(cls, value, errors)
+            hints = field_hints(cls)
+            for name, error in errors.items():
+                if not _is_covered(_field_of(value, name), hints[name]):
+                    _refuse_content(cls, value, {name: error})
         return value
 
     return decode_or_refuse if errors else decode
+
+
+def _is_covered(item: Any, hint: Any) -> bool:
+    """True if a part of the hint that could be resolved accepts this item."""
+    members = typing.get_args(hint) if is_union(hint) else (hint,)
+    return any(fits(type(item), member) for member in members if not is_any(member))
+
+
+def _field_of(value: Any, name: str) -> Any:
+    return value.get(name) if isinstance(value, Mapping) else getattr(value, name, None)
 
 
 def _refuse_content(cls: type, value: Any, errors: Mapping[str, Exception]) -> None:
@@ -84,7 +110,7 @@ def _refuse_content(cls: type, value: Any, errors: Mapping[str, Exception]) -> N
     for name, error in errors.items():
         if name not in fields:  # a ``ClassVar``, for example
             continue
-        item = value.get(name) if isinstance(value, Mapping) else getattr(value, name, None)
+        item = _field_of(value, name)
         if item is None or (type(item) in (list, tuple, set, frozenset, dict) and not item):
             continue
         problem = f"cannot be evaluated when the program runs: {error}"

@@ -15,7 +15,8 @@ from tests.workflow.driver import Driver
 
 IMPORTS = """
 import dataclasses, datetime, os
-from typing import Any, ClassVar, Generic, NamedTuple, NotRequired, Optional, TypedDict, TypeVar
+from typing import Annotated, Any, ClassVar, Generic, Literal, NamedTuple, NotRequired, Optional
+from typing import TypedDict, TypeVar, Union
 import attrs
 import flowactor as fa
 T = TypeVar("T")
@@ -30,12 +31,20 @@ HEADS = {
 }
 TOTALS = {
     '"Decimal"': Decimal("4.50"),
-    'tuple["Decimal", ...]': (Decimal(1),),
     'Optional["money.Amount"]': Decimal(2),
     '"os.Missing"': Decimal(3),
     '"int[str]"': 4,
 }
 DAY = dt.date(2030, 1, 2)
+PARTLY_RESOLVED = {
+    'list["Decimal"]': [Decimal(1)],
+    'tuple["Decimal", ...]': (Decimal(1),),
+    'dict[datetime.date, "Decimal"]': {DAY: Decimal(1)},
+    'list["Decimal"] | None': [Decimal(1)],
+    'Annotated[list[set["Decimal"]], "prices"]': [{Decimal(1)}],
+    'dict[Literal["net"], "Decimal"]': {"net": Decimal(1)},
+    'Union[datetime.date, "Decimal"]': DAY,
+}
 SHOP = """
 @dataclasses.dataclass
 class Receipt:
@@ -76,6 +85,14 @@ async def filing() -> str:
         return str(error)
     return ""
 """
+FORWARDING = """
+@fa.step
+async def file(receipt: Receipt) -> None: ...
+
+@fa.workflow
+async def forward(receipt: Receipt) -> None:
+    await file(receipt)
+"""
 
 
 @pytest.fixture
@@ -96,6 +113,24 @@ def test_the_field_is_stored_with_its_type(load, head, first):
             encode_payload(cls(total=total, day=1), cls, "result")
         with pytest.raises(fa.InvalidInput, match=r"field 'total' .* when the program runs"):
             decode_payload(data, cls, "input", is_from_caller=True)
+
+
+@pytest.mark.parametrize("head", HEADS.values(), ids=HEADS)
+def test_a_hint_keeps_its_parts_that_can_be_resolved(load, head):
+    """Callers can fill such a field, and older runs can pass it to a step."""
+    for hint, total in PARTLY_RESOLVED.items():
+        shop = load(f"{head}\n    total: {hint}\n{FORWARDING}")
+        value = shop.Receipt(total=total)
+        data = encode_payload(value, shop.Receipt, "input")
+        assert decode_payload(data, shop.Receipt, "input", is_from_caller=True) == value
+        assert Driver(shop.forward, value, level=UNRESOLVED_HINTS - 1).pending == ["file"]
+
+
+def test_json_is_converted_by_the_parts_that_can_be_resolved(load):
+    """The keys become dates, although the type of the values is unknown."""
+    cls = load(f"{HEADS['dataclass']}\n    total: dict[datetime.date, 'Name']").Receipt
+    data = payload_from_json({"total": {"2030-01-02": "ann"}}, {"receipt": cls}, "input")
+    assert decode_payload(data, tuple[cls], "input") == (cls({DAY: "ann"}),)
 
 
 def test_input_that_does_not_use_the_hint_is_accepted(load):
