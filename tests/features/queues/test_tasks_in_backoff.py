@@ -7,8 +7,10 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.extending import as_job
+from flowactor.extending import as_job, give_reason
+from flowactor.machine.attempts.reasons import Reason
 from tests.cluster.harness import cluster
+from tests.features.workers.remote import open_site
 
 pytestmark = pytest.mark.long
 
@@ -34,6 +36,33 @@ async def call(delays: list[int]) -> None:
 @fa.workflow
 async def task(delays: list[int]) -> None:
     await call(delays)
+
+
+@fa.step(on="elsewhere")
+async def remote_call() -> None:
+    BEGUN.append((fa.step_info().workflow_id, 1))
+    await trio.sleep(30)
+
+
+@fa.workflow
+async def remote_task() -> None:
+    await remote_call()
+
+
+@fa.step
+async def give_back(delay: int) -> None:
+    info = fa.step_info()
+    await trio.sleep(1)
+    if (info.workflow_id, info.attempt) == ("a", 1):
+        error = fa.RetryAfter(delay)
+        give_reason(error, Reason.NOT_BEGUN)
+        raise error
+    BEGUN.append((info.workflow_id, 1))
+
+
+@fa.workflow
+async def unbegun_task(delay: int) -> None:
+    await give_back(delay)
 
 
 @fa.step
@@ -62,6 +91,31 @@ async def test_a_retry_joins_the_end_of_the_line(tmp_path, autojump_clock, code,
         for name in "abc":
             last = await c.client(1).start(code, [0], id=name, queue="q", key=key)
         await last.result()
+    assert [name for name, _ in BEGUN] == list(order)
+
+
+async def test_a_task_keeps_its_slot_when_its_worker_stops(tmp_path, autojump_clock):
+    """So a deploy does not send the first task of a serial queue behind the backlog."""
+    app = fa.App([as_job(remote_task, is_task=True)], queues=[fa.Queue("q", concurrency=1)])
+    async with open_site(tmp_path, app=app) as site:
+        await site.start("old", fa.App([remote_call]), drain=1)
+        runs = [await site.client.start(remote_task, id=name, queue="q") for name in "abc"]
+        await site.until(lambda: BEGUN)
+        await site.stop("old")
+        await site.start("new", fa.App([remote_call]))
+        for run in runs:
+            await run.result()
+    assert [name for name, _ in BEGUN] == list("aabc")
+
+
+@pytest.mark.parametrize(("delay", "order"), [(0, "abc"), (1, "bca")])
+async def test_a_task_that_is_given_back_keeps_its_slot(tmp_path, autojump_clock, delay, order):
+    """A draining host gives it back without a delay. A wait for missing code frees the slot."""
+    app = fa.App([as_job(unbegun_task, is_task=True)], queues=[fa.Queue("q", concurrency=1)])
+    async with cluster(tmp_path, app, 1, seconds=100) as c:
+        runs = [await c.client(1).start(unbegun_task, delay, id=x, queue="q") for x in "abc"]
+        for run in runs:
+            await run.result()
     assert [name for name, _ in BEGUN] == list(order)
 
 
