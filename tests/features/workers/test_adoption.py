@@ -5,9 +5,11 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.extending import as_job
 from flowactor.identity import slot_of
 from flowactor.limits import RECONNECT_SECONDS_MAX
-from flowactor.protocol.workers import Beat, Ended, Nodes, Offer, Raised
+from flowactor.machine.owners.waits import HandoverWait
+from flowactor.protocol.workers import PAYLOADS, Beat, Ended, Join, Nodes, Offer, Raised, Unknown
 from flowactor.worker import results
 from tests.cluster.harness import OUTSIDE
 from tests.features.messages.conftest import add_group
@@ -164,6 +166,34 @@ async def test_a_worker_that_has_dropped_a_body_says_so(sites, autojump_clock):
         OUTSIDE.open("a")
         assert await site.client.get_handle("a").result() == "w"
         assert OUTSIDE.attempts("a") == [1, 2]
+
+
+@fa.workflow
+async def failing_task() -> str:
+    return await remote.work("a", "fail")
+
+
+async def test_a_drain_does_not_wait_for_a_failed_adoption(sites, autojump_clock):
+    """After ``Unknown``, the task waits for a worker again, so it is no longer in progress."""
+    async with sites(app=fa.App([as_job(failing_task, is_task=True)])) as site:
+        raw = await site.raw(Join("raw", (("gpu", "work"),), 1, 60_000, PAYLOADS))
+        handle = await site.client.start(failing_task)
+        first = await raw.take()
+        await raw.send(Beat(1, (first.key,), is_draining=True))
+        await raw.receive()
+        await raw.send(Ended(first.number, Raised("ValueError", "first try")))
+        second = await raw.receive()
+        assert second.adopt
+        await raw.send(Unknown(second.number))
+        await trio.sleep(1)
+        began = trio.current_time()
+        await site.nodes.node(1).drain_by(HandoverWait(step_seconds=1, long_seconds=30))
+        assert trio.current_time() - began < 5
+        await site.nodes.stop(1)
+        await site.nodes.start(1)
+        OUTSIDE.open("a")
+        await site.start("w")
+        assert await site.client.get_handle(handle.id).result() == "w"
 
 
 async def test_a_body_that_timed_out_is_not_adopted(sites, autojump_clock):
