@@ -125,6 +125,19 @@ def backoff_blocks_the_queue(original: Original, live: Any, run: Any) -> None:
     """A task keeps its slot while it waits for a retry."""
 
 
+@mutant(
+    holds.is_ended_by_stop,
+    rule="backoff_frees_the_slot",
+    test=(
+        "tests/features/queues/test_tasks_in_backoff.py"
+        "::test_a_task_keeps_its_slot_when_its_worker_stops"
+    ),
+)
+def deploy_reorders_a_queue(original: Original, operation: Any) -> bool:
+    """A task that a stop has cut off goes behind the whole backlog."""
+    return False
+
+
 @mutant(holds.end_backoff, rule="backoff_frees_the_slot", workload=RETRIED)
 def task_is_retried_without_a_slot(original: Original, live: Any, run: Any, key: Any) -> None:
     """The next attempt of a task is due although its queue has not admitted it."""
