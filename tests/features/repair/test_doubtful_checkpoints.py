@@ -129,6 +129,45 @@ async def test_a_redelivery_follows_the_same_rule(
     assert len(hotel.holds) == holds
 
 
+@pytest.mark.parametrize(
+    ("answer", "paid"), [("reuse", ["order", "fee"]), ("rerun", ["order", "fee", "order"])]
+)
+async def test_other_work_in_a_doubted_place_does_not_use_up_the_key(
+    tmp_path, autojump_clock, answer, paid
+):
+    """The fix inserts a fee before the charge. The charge must then get a question of its own."""
+    bank, fixes = {}, []
+
+    @fa.step(retry=fa.FAIL_ON_ERROR)
+    async def charge(what: str) -> None:
+        bank.setdefault(fa.step_info().idempotency_key, what)
+        if not fixes:
+            raise TimeoutError
+
+    @fa.step
+    async def release() -> None:
+        pass
+
+    @fa.workflow
+    async def order() -> None:
+        async with fa.saga() as saga:
+            saga.on_failure(release)
+            for what in (*fixes, "order"):
+                await charge(what)
+
+    async with cluster(tmp_path, fa.App([order]), 1) as c:
+        run = await c.client(1).start(order)
+        assert await settled(run) is fa.RunStatus.FAILED
+        fixes.append("fee")
+        retry = await asking(run)
+        await retry.decide("rerun")
+        assert await settled(retry) is fa.RunStatus.PARKED
+        await retry.decide(answer)
+        await retry.result()
+        await c.converge()
+    assert list(bank.values()) == paid
+
+
 async def test_encrypted_checkpoints_follow_a_renamed_step(tmp_path, autojump_clock):
     """The state machine moves them without the keys."""
     hotel = Hotel("on_failure, renamed")

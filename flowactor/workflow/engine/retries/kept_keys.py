@@ -118,6 +118,8 @@ class KeptKeys:
         self._arguments: Final = KeptArguments(forked)
         self._unaccounted: Final = dict(enumerate(unknown.calls if unknown else ()))
         self._by_key: Final = {call.kept.key: at for at, call in self._unaccounted.items()}
+        # The unknown calls that were accounted for by a call with other arguments and a new key.
+        self._replaced: Final[dict[int, UnknownCall]] = {}
         self._doubted: Final = doubted_steps(forked)
         self._known: Final = frozenset(unknown.known if unknown else ())
         self._may_ask: Final = unknown is not None and unknown.may_ask
@@ -145,8 +147,18 @@ class KeptKeys:
         for command in recorded or ():
             if isinstance(command, ScheduleStep | Send):
                 if command.note and command.note.choice:
-                    self._unaccounted.pop(command.note.choice.unknown, None)
+                    self._account(command, command.note.choice)
                 self._note_repair(command)
+
+    def _account(self, command: ScheduleStep | Send, choice: KeyChoice) -> UnknownCall | None:
+        """Cross off the unknown call that a command accounts for, and return it."""
+        self._replaced.pop(choice.unknown, None)
+        unknown = self._unaccounted.pop(choice.unknown, None)
+        if unknown is None or choice.key or isinstance(command, Send):
+            return unknown
+        if digest_of(payload=command.arguments) != unknown.kept.digest:
+            self._replaced[choice.unknown] = unknown
+        return unknown
 
     def _note_repair(self, command: ScheduleStep | Send) -> None:
         if self._unaccounted and acts(command):
@@ -230,9 +242,16 @@ class KeptKeys:
 
         A call that ``is_resumed`` has the key of another call, so only an equal call is suspect.
         """
+        call = as_call(command)
+        for number, unknown in self._replaced.items():
+            if as_earlier(unknown).kind == call.kind and (
+                arguments := _arguments_with_key(unknown, command, signature)
+            ):
+                # Its replacement was other work after all.
+                self._unaccounted[number] = self._replaced.pop(number)
+                return _Suspicion(number, arguments)
         if not self._unaccounted:
             return None
-        call = as_call(command)
         first = None
         for number in self._similar_to(call):
             arguments = _arguments_with_key(self._unaccounted[number], command, signature)
@@ -324,7 +343,7 @@ class KeptKeys:
         return decision
 
     def _noted(self, command: _Call, choice: KeyChoice) -> _Call:
-        unknown, earlier = self._unaccounted.pop(choice.unknown, None), command.earlier
+        unknown, earlier = self._account(command, choice), command.earlier
         if choice.key and earlier and unknown and unknown.kept.step in self._checkpointed:
             # An agent also needs its ``original_key``, which only a call in the same place gets.
             earlier = evolve(earlier, key=as_call(command).key, first_key=unknown.first_key)
