@@ -126,3 +126,27 @@ def test_what_is_not_recorded_is_refused(recorded):
     """An agent with handoffs would repeat the other agent's calls."""
     with pytest.raises(ValueError, match="handoffs and MCP servers are not recorded"):
         recorded(Agent(name="triage", handoffs=[Agent(name="support")]))
+
+
+@pytest.mark.parametrize("model", ["gpt-5", None])
+def test_the_name_of_a_model_is_refused(recorded, model):
+    """The prompts would go to the default provider, even if the run has chosen another one."""
+    with pytest.raises(ValueError, match="pass a model object"):
+        recorded(Agent(name="support", model=model))
+
+
+def test_no_tool_runs_for_a_model_that_is_not_recorded(recorded):
+    """A retry would ask that model again, and repeat its calls under new keys."""
+    refunds = []
+
+    @function_tool
+    def refund() -> None:
+        refunds.append("refund")
+
+    call = function_call("refund", {}, call_id="call-1")
+    model = ScriptedModel([[call], [assistant_message("done")]])
+    agent = recorded(Agent(name="support", model=model, tools=[refund]))
+    config = RunConfig(model=model, tracing_disabled=True)
+    with step_attempt(), pytest.raises(fa.NonRetryableError, match="set the model on the agent"):
+        asyncio.run(Runner.run(agent, "go", run_config=config))
+    assert refunds == []
