@@ -7,7 +7,7 @@ import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
-from agents import Agent, OpenAIResponsesModel, RunConfig, Runner, function_tool
+from agents import Agent, OpenAIResponsesModel, RunConfig, Runner, UserError, function_tool
 from agents.testing import ScriptedModel, assistant_message, function_call
 from openai import AsyncOpenAI, InternalServerError
 
@@ -150,3 +150,41 @@ def test_no_tool_runs_for_a_model_that_is_not_recorded(recorded):
     with step_attempt(), pytest.raises(fa.NonRetryableError, match="set the model on the agent"):
         asyncio.run(Runner.run(agent, "go", run_config=config))
     assert refunds == []
+
+
+def test_a_failed_call_is_repeated_with_its_key(recorded):
+    """The model is not told of the error, because it would ask for a second refund."""
+    keys = []
+
+    @function_tool
+    def refund() -> str:
+        keys.append(fa.step_info().idempotency_key)
+        if len(keys) == 1:
+            raise ConnectionError("the answer was lost")
+        return "refunded"
+
+    with step_attempt() as first, pytest.raises(UserError, match="the answer was lost"):
+        asyncio.run(run_tools(recorded, refund))
+    with step_attempt(attempt=2, checkpoints=first.checkpoints) as second:
+        model = ScriptedModel([[assistant_message("done")]])
+        agent = recorded(Agent(name="support", model=model, tools=[refund]))
+        asyncio.run(Runner.run(agent, "go", run_config=RunConfig(tracing_disabled=True)))
+    assert second.checkpoints["refund refund"] == "refunded"
+    assert keys == [keys[0], keys[0]]
+
+
+def test_the_model_learns_of_bad_arguments_and_of_handled_errors(recorded):
+    """A retry could not fix the arguments, and a tool's own error handler stays in force."""
+
+    @function_tool
+    def refund(order: int) -> str:
+        return f"refund {order}"
+
+    @function_tool(failure_error_function=lambda _context, error: str(error))
+    def search() -> str:
+        raise LookupError("nothing was found")
+
+    with step_attempt() as step:
+        asyncio.run(run_tools(recorded, refund, search))
+    assert "An error occurred" in step.checkpoints["refund refund"]
+    assert step.checkpoints["search search"] == "nothing was found"
