@@ -23,11 +23,13 @@ _CHANNEL: Final = "__flowactor_calls__"
 _WRITE_BYTES: Final = 1024 * 1024
 """Entries are split into writes of about this size, because a checkpointer may limit it."""
 
-Kind = Literal["call", "keys", "numbering", "question", "ended"]
+Kind = Literal["call", "keys", "tools", "numbering", "question", "ended"]
 """What an entry says about a task:
 
 - ``call``: the two digests of a call that has begun, and its result unless that is empty.
 - ``keys``: the two strings from which the idempotency keys of its calls derive.
+- ``tools``: the idempotency key of the call of ``invoke`` that began the task. The keys of its tool
+  calls derive from it, including those in its inner tasks. Only outermost tasks have this entry.
 - ``numbering``: how its inner tasks were numbered when they made calls (see ``tasks``).
 - ``question``: where LangGraph stores the answers of an inner task that waits for an interrupt.
 - ``ended``: it has made calls and has ended, inside a task that was interrupted.

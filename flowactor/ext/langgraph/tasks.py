@@ -8,7 +8,8 @@ interrupt and for its ``retry_policy``. ``TaskWatcher`` follows the tasks as a c
 **After an interrupt,** the task gets the results and the keys that ``kept_calls`` has stored under
 its *address*. Unlike LangGraph's id of the task, the address survives ``update_state``. A call with
 other data stops the graph: its old result would ignore a person's edit, and a new result could be a
-second payment, or a message that was never approved.
+second payment, or a message that was never approved. The task's tool calls keep their keys too. An
+edited tool call gets a new key, because its arguments are part of its name (``keys``).
 
 **In a retry,** LangGraph keeps counting the task's subgraphs and inner tasks, so they start from
 scratch and look new. Matching their calls would not help, because a model that is asked again makes
@@ -254,12 +255,24 @@ class TaskWatcher(BaseCallbackHandler):
 
     # -- called by ``fa.step_info``
 
-    def flowactor_key_name(self, metadata: dict[str, Any], run_id: UUID | None) -> str:
-        """What the key of the task or tool call with this run of LangChain derives from."""
+    def flowactor_key_parts(
+        self, metadata: dict[str, Any], run_id: UUID | None
+    ) -> tuple[str, str] | None:
+        """The ``KeyParts`` of the task or tool call with this run of LangChain."""
         task = self._tasks.get(self._namespace(metadata))
         if task is None or not self.has_task_keys:
-            return ""
-        return self._tool_calls.get(run_id, task.key_name)
+            return None
+        if run_id not in self._tool_calls:
+            return task.key_name, ""
+        # Inside a call of ``fa.compute``, keys derive from that call's key, which is already kept.
+        return self._tool_calls[run_id], "" if task.call else self._kept_tool_source(task)
+
+    def _kept_tool_source(self, task: _Task) -> str:
+        """Empty unless an earlier step has begun the outermost task around this one."""
+        while task.caller is not None:
+            task = task.caller
+        [source] = self._kept.entries.get(("tools", task.address, ""), [""])
+        return str(source)
 
     # -- called by ``fa.compute``
 
@@ -368,6 +381,9 @@ class TaskWatcher(BaseCallbackHandler):
     def entries(self) -> Entries:
         """What the step that resumes the interrupted tasks must know."""
         entries: Entries = {}
+        for task in self._interrupted() if self.has_task_keys else ():
+            source = self._kept_tool_source(task) or self._info.idempotency_key
+            entries["tools", task.address, ""] = [source]
         for task in (each for outer in self._interrupted() for each in outer.with_inner_tasks()):
             if task.has_ended:
                 if task.calls is not None:

@@ -35,6 +35,19 @@ class GraphTask(NamedTuple):
     execution: tuple[object, ...]
 
 
+class KeyParts(NamedTuple):
+    """What the idempotency key of a task or a tool call derives from.
+
+    Attributes:
+        name: tells it apart from other tasks and tool calls.
+        source: the key under which an earlier step has run its graph until an interrupt. If this is
+            empty, the key of the code that runs the graph now is used.
+    """
+
+    name: str
+    source: str = ""
+
+
 def graph_task() -> GraphTask | None:
     """The calling task, or None outside a graph."""
     config = _current_config()
@@ -67,29 +80,29 @@ def graph_task() -> GraphTask | None:
     return GraphTask(name(1), name(attempt), getattr(execution, "task_id", None), (attempt, began))
 
 
-def key_name(run_level: int) -> str:
-    """What tells the caller's idempotency key apart from the keys of other tasks and tool calls.
-    Empty outside a graph, and if its tasks share a key because older code has begun it.
+def key_parts(run_level: int) -> KeyParts | None:
+    """What the caller's idempotency key derives from. None outside a graph, and if its tasks share
+    a key because older code has begun it.
     """
     config = _current_config()
     metadata = config.get("metadata") or {}
     if "langgraph_checkpoint_ns" not in metadata:
-        return ""
+        return None
     if _INVOKE_ID_KEY in metadata:
         callbacks: Any = config.get("callbacks")
         for handler in getattr(callbacks, "handlers", ()):
-            name_of = getattr(handler, "flowactor_key_name", None)
-            if name_of and (name := name_of(metadata, callbacks.parent_run_id)):
-                return str(name)
-        return ""
+            parts_of = getattr(handler, "flowactor_key_parts", None)
+            if parts_of and (parts := parts_of(metadata, callbacks.parent_run_id)):
+                return KeyParts(*parts)
+        return None
     if run_level < GRAPH_TASK_KEYS:
-        return ""
+        return None
     # Without ``invoke``, only the parts count that no retry can change. A checkpointer continues to
     # count the steps of its thread if a retry starts the graph again.
     nodes = _TASK_NUMBER.sub("", _TASK_ID.sub("", metadata["langgraph_checkpoint_ns"]))
     has_saver = (config.get("configurable") or {}).get("__pregel_checkpointer") is not None
     step = None if has_saver else metadata.get("langgraph_step")
-    return ascii((nodes, metadata.get("langgraph_path"), step))
+    return KeyParts(ascii((nodes, metadata.get("langgraph_path"), step)))
 
 
 def announce_task(calls: object) -> Any:

@@ -20,6 +20,7 @@ import flowactor as fa
 from flowactor.ext.langgraph import Saver, invoke, resuming, tasks
 from flowactor.ext.langgraph.tasks import HandedOver
 from flowactor.ext.pydantic_ai import Durable
+from flowactor.levels import GRAPH_TASK_KEYS
 from flowactor.testing import step_attempt
 from flowactor.workflow.steps.calls import described_by
 
@@ -196,6 +197,111 @@ def test_the_tool_beside_an_interrupted_tool_pays_once(state):
     steps.give({"messages": [AIMessage("", tool_calls=calls)]})
     steps.give(YES)
     assert (sorted(bank.paid), len(bank.requests)) == ([5, 500], 2 + (state == "lost"))
+
+
+def refunds(pay, host="node"):
+    """Steps for a graph with two tools, one of which asks twice after the other has paid."""
+    has_paid = []
+
+    @tool
+    async def refund(euros: int) -> str:
+        """Refund at once."""
+        has_paid.append(euros)
+        return pay(euros)
+
+    @tool
+    async def ask(euros: int) -> str:
+        """Refund with approval."""
+        while not has_paid:  # noqa: ASYNC110  # each step has another event loop
+            await asyncio.sleep(0)
+        has_paid.clear()
+        interrupt("really?")
+        interrupt("are you sure?")
+        return pay(euros)
+
+    inner = only(ToolNode([refund, ask]), MessagesState)
+
+    async def in_call(state):
+        await fa.compute("all", Hidden(lambda: run_inner(state)))
+
+    async def run_inner(state):
+        await inner.compile().ainvoke(state)
+
+    nodes = {"subgraph": inner.compile(), "subgraph in a call": in_call}
+    builder = inner if host == "node" else only(nodes[host], MessagesState)
+    return Steps(builder.compile(InMemorySaver()))
+
+
+def asks_for(small, large):
+    amounts = {"refund": small, "ask": large}
+    calls = [{"name": name, "args": {"euros": x}, "id": name} for name, x in amounts.items()]
+    return {"messages": [AIMessage("", tool_calls=calls)]}
+
+
+@pytest.mark.parametrize("host", ["node", "subgraph", "subgraph in a call"])
+@pytest.mark.parametrize("fails_at", [0, 1, 2])
+def test_a_tool_call_keeps_its_key_after_an_interrupt(host, fails_at):
+    """The tool does not use ``fa.compute``. The same calls in the next turn get new keys."""
+    bank = Bank()
+
+    def pay(euros):
+        receipt = bank.pay(euros)
+        if len(bank.requests) == fails_at:
+            raise ConnectionError
+        return receipt
+
+    steps = refunds(pay, host)
+    for given in (asks_for(5, 500), YES, YES) * 2:
+        steps.give(given)
+    assert sorted(bank.paid) == [5, 5, 500, 500]
+
+
+@pytest.mark.parametrize("how", ["command", "state"])
+@pytest.mark.parametrize(("small", "paid"), [(5, [5, 50]), (6, [5, 6, 50])])
+def test_only_an_edited_tool_call_gets_a_new_key(how, small, paid):
+    """A person corrects the amount that needs approval, and perhaps the other amount too."""
+    bank = Bank()
+    steps = refunds(bank.pay)
+    steps.give(asks_for(5, 500))
+    result = edit(steps, how, asks_for(small, 50))
+    while "__interrupt__" in result:
+        result = steps.give(YES)
+    assert sorted(bank.paid) == paid
+
+
+def test_going_back_gives_a_tool_call_a_new_key():
+    """LangGraph's time travel is meant to execute it again."""
+    bank = Bank()
+    steps = refunds(bank.pay)
+    steps.give(asks_for(5, 500))
+    past = steps.graph.get_state(CONFIG).config
+    steps.give(YES)
+    steps.give(YES)
+    steps.give(None, config=past)
+    steps.give(YES)
+    assert sorted(bank.paid) == [5, 5, 500]
+
+
+def test_a_fork_with_new_keys_knows_the_original_key_of_a_tool_call():
+    """``once`` looks for its row under that key."""
+    seen = []
+    steps = refunds(lambda _: seen.append(fa.step_info()))
+    steps.give(asks_for(5, 500))
+    with step_attempt(idempotency_key="fork:/advance#1"), changed_step(original_run_id="run"):
+        asyncio.run(invoke(steps.graph, YES, "thread"))
+    first, forked = seen
+    assert forked.original_key == first.idempotency_key != forked.idempotency_key
+
+
+def test_tools_that_have_shared_a_key_do_not_keep_it():
+    """They were interrupted before the upgrade. With that key, the approved refund is skipped."""
+    bank = Bank()
+    steps = refunds(bank.pay)
+    with step_attempt(idempotency_key="old:/advance#0"), changed_step(level=GRAPH_TASK_KEYS - 1):
+        asyncio.run(invoke(steps.graph, asks_for(5, 500), "thread"))
+    steps.give(YES)
+    steps.give(YES)
+    assert sorted(bank.paid) == [5, 5, 500]
 
 
 def test_a_call_that_only_an_earlier_attempt_has_reached_is_kept():
