@@ -27,6 +27,7 @@ from langgraph.types import Command, StateSnapshot
 import flowactor as fa
 from flowactor.ext.langgraph.kept_calls import KeptCalls
 from flowactor.ext.langgraph.old_threads import new_metadata, old_steps
+from flowactor.ext.langgraph.saver import APPENDS_TO_KEY
 from flowactor.ext.langgraph.tasks import INVOKE_ID_KEY, HandedOver, Stop, TaskWatcher
 from flowactor.extending import CheckpointScope, advise_retry, checkpoint_scope, finishing_calls
 
@@ -35,6 +36,8 @@ _NO_TASK: Final = "00000000-0000-0000-0000-000000000000"
 _INTERRUPT_ID: Final = re.compile(r"[0-9a-f]{32}")
 _TASK_KEYS_LEVEL: Final = 13
 """From this level on, all nodes give each task of a graph its own idempotency key."""
+_APPEND_LEVEL: Final = 13
+"""From this level on, all nodes have the handler ``GraphThread.append``."""
 _UNCOUNTED_RETRIES: Final = 2
 """How often in a row the step retries in LangGraph's place without using up its own attempts.
 LangGraph's default policy has as many retries.
@@ -87,7 +90,8 @@ async def invoke(
 
     Raises:
         WorkflowMisuse: the caller is not a step.
-        NonRetryableError: the graph cannot be resumed safely. The message says why.
+        NonRetryableError: the graph cannot be resumed safely, or another caller has written to its
+            thread. The message says why.
     """
     fa.step_info()
     saver = _checked_saver(graph)
@@ -197,12 +201,23 @@ async def _continue(
     await watcher.load(scope)
     config["callbacks"] = watcher.added_to(config.get("callbacks"))
     try:
-        result = await _run(graph, given, config, context, watcher)
+        result = await _run(graph, given, _appending(graph, config), context, watcher)
     except HandedOver as error:
         await _plan_retry(error, scope)
         raise
     await kept.save(latest, watcher.entries())
     return result
+
+
+def _appending(graph: _Graph, config: RunnableConfig) -> RunnableConfig:
+    """Have ``Saver`` refuse overlapping calls, unless the caller has chosen a checkpoint."""
+    options = config["configurable"]
+    chosen = (graph.config or {}).get("configurable", {}) | options
+    if chosen.get("checkpoint_id") or chosen.get("checkpoint_map"):
+        return config
+    if fa.step_info().level < _APPEND_LEVEL:
+        return config
+    return config | {"configurable": options | {APPENDS_TO_KEY: str(options["thread_id"])}}
 
 
 async def _run(

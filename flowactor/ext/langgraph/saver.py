@@ -25,6 +25,10 @@ from flowactor.ext import system
 from flowactor.ext.langgraph.deltas import BYTES_MIN, Blob, as_delta
 from flowactor.ext.langgraph.threads import BlobKey, Found, GraphThread, Stored, Write, Writer
 
+APPENDS_TO_KEY: Final = "__flowactor_appends_to"
+"""The key in ``configurable`` that names a thread whose latest checkpoint the caller continues.
+Without it, a saver cannot tell an outdated parent from a new branch that the caller wants.
+"""
 _LATEST_BYTES_MAX: Final = 8 * 1024 * 1024
 """A saver keeps the latest large values of channels, so that it can send the next as deltas."""
 
@@ -46,7 +50,6 @@ class Saver(BaseCheckpointSaver[str]):
         self._client = client
         # The bases: (version, data) by (thread, namespace, channel), oldest first.
         self._latest: dict[tuple[str, str, str], tuple[str, bytes]] = {}
-        # Set once the actor has stored a delta itself, which shows that the cluster supports them.
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         """The checkpoint that ``config`` names, or the latest one of its thread."""
@@ -98,7 +101,11 @@ class Saver(BaseCheckpointSaver[str]):
         metadata: CheckpointMetadata,
         new_versions: ChannelVersions,
     ) -> RunnableConfig:
-        """Store a checkpoint. It is committed when this returns."""
+        """Store a checkpoint. It is committed when this returns.
+
+        Raises:
+            NonRetryableError: another caller has written to the thread during a call of ``invoke``.
+        """
         (thread, namespace) = _address_of(config)
         dump = self.serde.dumps_typed
         values, versions = checkpoint["channel_values"], checkpoint["channel_versions"]
@@ -113,7 +120,15 @@ class Saver(BaseCheckpointSaver[str]):
         )
         new = {channel: dump(values[channel]) for channel in new_versions if channel in values}
         short = {name: self._short(thread, namespace, name, blob) for name, blob in new.items()}
-        await self._write(thread, GraphThread.put, (namespace, stored), short, new)
+        # The result of a subgraph reaches the thread only through a checkpoint of the outer graph.
+        if namespace or config["configurable"].get(APPENDS_TO_KEY) != thread:
+            await self._write(thread, GraphThread.put, (namespace, stored), short, new)
+        elif not await self._write(thread, GraphThread.append, (namespace, stored), short, new):
+            raise fa.NonRetryableError(
+                f"another caller has written to thread {thread!r} while this step was running its"
+                " graph, so the step cannot continue without losing an update. Let only one run at"
+                " a time use a thread, for example by making the thread's name the workflow id"
+            )
         # A value may serve as a base only now that the actor has stored it.
         for channel, blob in new.items():
             key = (namespace, channel, stored.versions[channel], "", 0)
@@ -184,23 +199,23 @@ class Saver(BaseCheckpointSaver[str]):
         return as_delta(blob, base, channel, version)
 
     async def _write(
-        self, thread: str, update: Callable[..., None], address: tuple[object, ...], *forms: object
-    ) -> None:
-        """Call ``update(writer, *address, values)`` on the thread's actor.
+        self, thread: str, update: Callable[..., Any], address: tuple[object, ...], *forms: object
+    ) -> object:
+        """Call ``update(writer, *address, values)`` on the thread's actor, and return its result.
 
         ``forms`` has the values twice: first with deltas, and then in full. The second form is sent
         only if the actor lacks a base.
         """
         short, whole = ((_writer(), *address, form) for form in forms)
-        send: Callable[..., Awaitable[None]] = self._actor(thread).update
+        send: Callable[..., Awaitable[object]] = self._actor(thread).update
         try:
             try:
-                await send(update, *short)
+                return await send(update, *short)
             except fa.UpdateFailed as error:
                 if not isinstance(error.__cause__, fa.NotFound):
                     raise
                 # The thread was deleted, together with the bases.
-                await send(update, *whole)
+                return await send(update, *whole)
         except fa.InvalidInput as error:  # a retry would pay for the same nodes again
             raise fa.NonRetryableError(
                 f"the state of thread {thread!r} cannot be stored: {error}"

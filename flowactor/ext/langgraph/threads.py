@@ -99,6 +99,21 @@ class GraphThread:
                 self.blobs[key] = self._packed(namespace, channel, stored.parent, blob)
 
     @fa.update
+    def append(self, writer: Writer, namespace: str, stored: Stored, new: dict[str, Blob]) -> bool:
+        """Like ``put``, but only if the checkpoint follows the latest one. Return False if another
+        caller has added a checkpoint meanwhile, so that one of the two would be lost.
+        """
+        self.take_over(writer)
+        if (namespace, stored.id) in self.checkpoints:  # the request was repeated
+            return True
+        if self.latest.get(namespace) not in (None, stored.parent):
+            return False
+        self.put(writer, namespace, stored, new)
+        # Its id is lower than its parent's if the caller's clock is behind.
+        self.latest[namespace] = stored.id
+        return True
+
+    @fa.update
     def put_writes(
         self, writer: Writer, namespace: str, checkpoint_id: str, new: list[tuple[Write, Blob]]
     ) -> None:
