@@ -200,12 +200,15 @@ def _explained(submission: Submission, cluster: Client | Contact) -> Iterator[No
     except Unavailable as error:
         if not isinstance(cluster, Contact) or error.outcome_unknown:
             raise
+        # Only for development: the task's module may not import the app's other tasks, and a node
+        # stops the schedules that its app does not declare.
         app = _path_of(submission)
         raise Unavailable(
             f"the task {task} was not enqueued, because no node at {cluster.addresses} could take"
             f" it: {error}. While you develop, start a node with 'flowactor dev {app}'. In"
-            f" production, run 'flowactor node --app {app} --data flowactor-data --bootstrap'. If"
-            " your nodes have other addresses, set FLOWACTOR_CONNECT"
+            " production, run 'flowactor node --app MODULE:APP --data flowactor-data --bootstrap'"
+            " with a module that imports all of your tasks. If your nodes have other addresses, set"
+            " FLOWACTOR_CONNECT"
         ) from None
     except UnknownWorkflowType as error:
         error.add_note(

@@ -174,7 +174,10 @@ def test_without_a_node_the_error_says_how_to_start_one(silent_address, monkeypa
     for error in (*errors, raised.value):
         assert isinstance(error, fa.Unavailable)
         assert not error.outcome_unknown
-        assert "flowactor node --app tests.tasks.mailroom:app" in str(error)
+        assert "flowactor dev tests.tasks.mailroom:app" in str(error)
+        # The task's module may lack the schedules of other modules, which a node would then stop.
+        assert "flowactor node --app MODULE:APP" in str(error)
+        assert "imports all of your tasks" in str(error)
         assert silent_address in str(error)
 
 
