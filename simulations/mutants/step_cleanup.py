@@ -8,6 +8,7 @@ from flowactor.cluster.attempts.saga_bodies import SagaBodies
 from flowactor.cluster.attempts.step_reports import StepReports
 from flowactor.limits import CLEANUP_RENEWALS_MAX
 from flowactor.machine.execution import run_timeouts, steps
+from flowactor.machine.migration.moves import SlotMigrations
 from flowactor.machine.owners.ownership import Ownership
 from flowactor.machine.state import StepState
 from flowactor.simulation.faults import Crash
@@ -106,6 +107,17 @@ def drain_uses_up_a_compensation(original: Original, live: Any, run: Any) -> boo
 def restore_undoes_finished_work(original: Original, ownership: Ownership, time_ns: int) -> bool:
     """A dormant run that has completed in the lost cluster compensates in the restored one."""
     return ownership.awaits_first_voter
+
+
+@mutant(
+    SlotMigrations._has_runs_due_before_restore,
+    rule="timeout_allows_cleanup",
+    test="tests/machine/dormancy/test_rules.py"
+    "::test_a_move_waits_for_the_runs_that_were_due_before_a_restore",
+)
+def move_forgets_the_restore(original: Original, migrations: SlotMigrations) -> bool:
+    """A dormant run that has expired before a restore moves to another group, and compensates."""
+    return False
 
 
 @mutant(run_timeouts.is_timing_out, rule="timeout_allows_cleanup", workload=LATE_SIGNAL)

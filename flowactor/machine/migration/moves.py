@@ -74,7 +74,7 @@ from attrs import evolve
 from flowactor._support.lazy_classes import frozen
 from flowactor.codec import records
 from flowactor.identity import GroupId, RunId, SessionId, Slot
-from flowactor.levels import MOVED_DECLARATIONS, PATIENT_HANDOVERS
+from flowactor.levels import MOVED_DECLARATIONS, PATIENT_HANDOVERS, TIMEOUT_CLEANUP
 from flowactor.limits import MOVE_PAGE_BYTES_MAX, MOVE_PAGE_ROWS_MAX, MOVE_RUNS_MAX, SLOTS
 from flowactor.machine.clients.cluster_variables import Variables
 from flowactor.machine.clients.sessions import SESSIONS, Sessions
@@ -272,6 +272,8 @@ class SlotMigrations:
         if move is None or not move.phase.is_before_freeze:
             if refusal := self._why_not_begin(operation, SlotState.SERVED):
                 return refusal
+            if operation.patience_ns and self._has_runs_due_before_restore():
+                return "dormant runs that were due before the restore have not woken yet"
             move = self._new_move(operation, MigrationPhase.WAITING)
         if move.phase is MigrationPhase.FINISHING:
             is_overdue = self._live.clock_ns >= move.clock_ns + operation.patience_ns
@@ -288,6 +290,15 @@ class SlotMigrations:
         else:
             self._stop_serving(move, slots)
         return ""
+
+    def _has_runs_due_before_restore(self) -> bool:
+        """True while a dormant run may have expired before a restore. Only this group knows when
+        it was restored, so another group would let that run compensate (``run_timeouts``).
+        """
+        due_ns = self._live.dormant.wake_times.next_ns
+        if self._live.level < TIMEOUT_CLEANUP or due_ns is None or due_ns > self._live.clock_ns:
+            return False
+        return self._ownership.precedes_restore(due_ns)
 
     def _freeze_undelayed(self, move: SlotMigration) -> None:
         """End the phase ``FINISHING``. If owners have delayed all slots, the move waits again."""

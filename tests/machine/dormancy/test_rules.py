@@ -9,11 +9,12 @@ from flowactor.limits import (
     WAKE_NS_PER_BUSY_RUN,
     WAKES_AT_ONCE_MAX,
 )
-from flowactor.machine import Machine, Parking
+from flowactor.machine import ALL_SLOTS, Machine, MigrationPhase, Parking
 from flowactor.machine.commands import ArmTimer, CreatePromise, RetryRule, ScheduleStep
 from flowactor.machine.dormancy import pace
 from flowactor.machine.entries import Batch, ClientOperation
 from flowactor.machine.level import LEVEL, RaiseLevel
+from flowactor.machine.migration.operations import FreezeSlots
 from flowactor.machine.operations import (
     Advance,
     AnnounceNode,
@@ -138,6 +139,24 @@ def test_a_run_that_wakes_late_after_a_restore(timeout_seconds, cleans_up):
     assert late not in restarted.dormant
     assert (late in {run.run_id for run in open_runs if run.cancel_requested}) is cleans_up
     assert bool(open_runs) is cleans_up
+
+
+@pytest.mark.parametrize("is_restored", [True, False])
+def test_a_move_waits_for_the_runs_that_were_due_before_a_restore(is_restored):
+    """Their new group would not know that they had expired before the restore, and undo them."""
+    rows = Rows()
+    machine = with_sleepers(rows, 3 * WAKES_AT_ONCE_MAX, timeout_ns=110 * SECOND)
+    if is_restored:
+        machine.restored(1, 2)
+        rows.write(machine.take_writes())
+        machine = Machine((2,), rows)
+        apply(machine, 200 * SECOND, AnnounceNode(2, "", (("T", 1),)))
+    freeze = FreezeSlots(1, tuple(ALL_SLOTS), 1, 2, patience_ns=SECOND)
+    apply(machine, 200 * SECOND, freeze)
+    assert bool(machine.moves) is not is_restored
+    for second in (201, 202):
+        apply(machine, second * SECOND, freeze)
+    assert machine.moves[1].phase is MigrationPhase.LEAVING
 
 
 def test_a_restart_and_a_failover_do_not_touch_dormant_runs():
