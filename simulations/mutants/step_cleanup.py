@@ -120,6 +120,16 @@ def move_forgets_the_restore(original: Original, migrations: SlotMigrations) -> 
     return False
 
 
+@mutant(
+    run_timeouts._awaits_field,
+    rule="timeout_allows_cleanup",
+    test="tests/features/values/test_newer_fields.py::test_a_run_that_waits_for_a_field_cleans_up",
+)
+def deploy_skips_cleanup(original: Original, run: Any) -> bool:
+    """A run that waits for a node with a new field times out without its cleanup."""
+    return False
+
+
 @mutant(run_timeouts.is_timing_out, rule="timeout_allows_cleanup", workload=LATE_SIGNAL)
 def timed_out_run_takes_the_next_signal(original: Original, live: Any, run: Any) -> bool:
     """A signal with a start is lost in a run that is only cleaning up."""

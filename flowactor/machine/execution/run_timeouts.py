@@ -3,6 +3,7 @@
 At its deadline, the run is cancelled and gets a second deadline. It closes as ``timed_out`` when
 its code ends, whatever the outcome is, or else at the second deadline. A run that has nothing to
 clean up, or that is paused or parked, closes at once. So does a run that began below level 13.
+The exception is a run that waits for a node with a new field, which a correct deploy can cause.
 
 A run whose timeout has passed between a backup and its restore also closes at once. It may have
 completed in the lost cluster, so only an operator can tell whether its work should be undone.
@@ -25,6 +26,7 @@ from flowactor.limits import (
     NANOSECONDS,
 )
 from flowactor.machine.events import CancelRequested, RunEvent, TimerFired
+from flowactor.machine.owners.new_fields import AWAITS_FIELD
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.run_records import ResidentTable
 from flowactor.machine.state import Parking, RunState, StepState
@@ -88,7 +90,7 @@ def close_if_timed_out(live: "LiveState", run: RunState) -> bool:
 
 def _reach_second_deadline(live: "LiveState", run: RunState, timing_out: TimingOut) -> None:
     is_late = live.clock_ns - run.deadline_ns > CLEANUP_OUTAGE_SECONDS * NANOSECONDS
-    is_held = _awaits_node(run) or _is_held_by_owner(live, run)
+    is_held = _awaits_node(run) or _awaits_field(run) or _is_held_by_owner(live, run)
     has_lost_time = is_late or is_held or timing_out.was_held
     if has_lost_time and timing_out.renewals < CLEANUP_RENEWALS_MAX and _can_clean_up(live, run):
         _allow_cleanup(live, run, TimingOut(timing_out.reason, timing_out.renewals + 1, is_held))
@@ -100,6 +102,11 @@ def _reach_second_deadline(live: "LiveState", run: RunState, timing_out: TimingO
 def _awaits_node(run: RunState) -> bool:
     """True if the run continues by itself as soon as a node has its code."""
     return run.parking is Parking.NO_NODE
+
+
+def _awaits_field(run: RunState) -> bool:
+    """True if the run is parked only until a node with a new field takes it over."""
+    return run.parking is Parking.MISMATCH and AWAITS_FIELD in run.reason
 
 
 def _is_held_by_owner(live: "LiveState", run: RunState) -> bool:
@@ -129,7 +136,8 @@ def _allow_cleanup(live: "LiveState", run: RunState, timing_out: TimingOut) -> N
 def _can_clean_up(live: "LiveState", run: RunState) -> bool:
     if live.level < TIMEOUT_CLEANUP or not run.position:
         return False
-    if not (run.status is RunStatus.RUNNING or _awaits_node(run)) or live.hold_of(run.run_id):
+    may_continue = run.status is RunStatus.RUNNING or _awaits_node(run) or _awaits_field(run)
+    if not may_continue or live.hold_of(run.run_id):
         return False
     if any(step.command.is_job for step in run.steps.values()):
         return False  # the step is all of its code

@@ -37,7 +37,9 @@ from flowactor.codec.record_layouts import record
 from flowactor.identity import NodeId
 
 AWAITS_FIELD: Final = "The run continues on a node that has the field, as soon as one is available."
-"""Part of the reason of a run that is parked for a new field."""
+"""Part of the reason of a run that is parked for a new field. The reason is stored, and
+``run_timeouts`` looks for this text in it, so the wording must not change.
+"""
 
 
 @record(3180)

@@ -38,6 +38,13 @@ def release(*, has_field):
     async def pay(order: Order, seconds: int) -> bool:
         return await charge(order, seconds)
 
+    @fa.workflow(name="pay_last")
+    async def pay_last(order: Order) -> None:
+        try:
+            await fa.sleep(3600)
+        finally:
+            await charge(order, 0)
+
     @fa.workflow(name="pay_all")
     async def pay_all() -> None:
         await fa.gather(*(fa.execute_child(pay, order(), 0) for _ in range(RUNS)))
@@ -66,8 +73,8 @@ def release(*, has_field):
 
     CHARGES.clear()
     ATTEMPTS.clear()
-    app = fa.App([pay, Cart, Till, *[pay_all] * has_field])
-    return SimpleNamespace(app=app, order=order, pay=pay, Cart=Cart, Till=Till)
+    app = fa.App([pay, pay_last, Cart, Till, *[pay_all] * has_field])
+    return SimpleNamespace(app=app, order=order, pay=pay, pay_last=pay_last, Cart=Cart, Till=Till)
 
 
 async def deploy(c, number, app):
@@ -154,6 +161,22 @@ async def test_a_crash_does_not_hand_a_new_field_to_old_code(tmp_path, autojump_
         await c.client(2).get_handle(run.id).result()
     assert CHARGES == [True]
     assert ATTEMPTS == [1, 2]
+
+
+@pytest.mark.parametrize("outage_seconds", [40, 200])
+async def test_a_run_that_waits_for_a_field_cleans_up(tmp_path, autojump_clock, outage_seconds):
+    """Its timeout passes while the only node with the field is restarting."""
+    new = release(has_field=True)
+    async with cluster(tmp_path, release(has_field=False).app, seconds=400) as c:
+        await deploy(c, 1, new.app)
+        await c.client(1).start(new.pay_last, new.order(), id="late", timeout=30)
+        await trio.sleep(1)
+        await c.stop(1)
+        await trio.sleep(outage_seconds)
+        assert c.seen(RunParked)
+        await c.start(1, app=new.app)
+        assert (await c.client(2).get_handle("late").wait()).status is fa.RunStatus.TIMED_OUT
+    assert CHARGES == [True]
 
 
 def ledger(*, has_field, concurrency):
