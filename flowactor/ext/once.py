@@ -35,10 +35,19 @@ from attrs import frozen
 import flowactor as fa
 from flowactor._support.lazy_annotations import read_signature, resolvable_hints
 from flowactor.ext import system
-from flowactor.extending import RowKeys, advise_retry, decode_value, encode_value, result_key
+from flowactor.extending import (
+    RowKeys,
+    advise_retry,
+    decode_value,
+    encode_value,
+    result_key,
+    step_or_call_info,
+)
 
-_USED: Final[weakref.WeakValueDictionary[int, fa.StepInfo]] = weakref.WeakValueDictionary()
-"""The attempts that have made their transactional call, by the ``id`` of their ``StepInfo``."""
+_USED: Final = weakref.WeakValueDictionary[tuple[int, str], fa.StepInfo]()
+"""The attempts that have made their transactional call, by the ``id`` of their ``StepInfo`` and the
+call's idempotency key. The tasks of a graph share the attempt, but have keys of their own.
+"""
 _HEADER: Final = struct.Struct(">32sQ")
 """The header of a stored result: the digest of the arguments, and the number of the attempt."""
 _KEY_WAIT_SECONDS: Final = 5
@@ -81,22 +90,23 @@ class Once:
             NonRetryableError: the step has already made a transactional call. Both calls would have
                 the same key, so the second would be skipped.
         """
-        info = fa.step_info()
-        if id(info) in _USED:
+        info, attempt = fa.step_info(), step_or_call_info()
+        use = (id(attempt), info.idempotency_key)
+        if use in _USED:
             raise fa.NonRetryableError(
                 f"step {info.name} calls {self.name} after another function that is decorated with"
                 " once. A step has only one such transaction: do all its writes in one function,"
                 " or make each function a step"
             )
         given = self._signature.bind(*args, **kwargs).arguments
-        _USED[id(info)] = info
+        _USED[use] = attempt
         key = hashlib.sha256(result_key().encode()).hexdigest()
         try:
             yield OnceCall(
                 key, info.workflow_id, info.run_id, info.name, self, info, _digest(given)
             )
         except BaseException:
-            del _USED[id(info)]  # a wrapper may try again, for example after a deadlock
+            del _USED[use]  # a wrapper may try again, for example after a deadlock
             raise
 
 

@@ -15,6 +15,7 @@ from langgraph.types import RetryPolicy, Send
 
 import flowactor as fa
 from flowactor.ext.langgraph import GraphThread, Saver, invoke
+from flowactor.ext.once import Once
 from flowactor.levels import GRAPH_TASK_KEYS
 from flowactor.testing import step_attempt
 from flowactor.workflow.steps.calls import described_by
@@ -229,3 +230,19 @@ def test_an_old_run_keeps_its_key_without_invoke():
         with described_by(old):
             chain(bank.node("a")).compile().invoke({"log": []})
     assert list(bank.paid) == [old.idempotency_key]
+
+
+def transaction(state):
+    with Once(transaction).call((state,), {}):
+        return {"log": ["written"]}
+
+
+def test_each_node_has_only_one_transaction():
+    """A second one would have the key of the first, and so would be skipped silently."""
+    with step_attempt():
+        assert (
+            chain(transaction, transaction).compile().invoke({"log": []})["log"] == ["written"] * 2
+        )
+    twice = chain(lambda state: transaction(state) and transaction(state)).compile()
+    with step_attempt(), pytest.raises(fa.NonRetryableError, match="only one such transaction"):
+        twice.invoke({"log": []})
