@@ -217,7 +217,9 @@ def _appending(graph: _Graph, config: RunnableConfig) -> RunnableConfig:
         return config
     if fa.step_info().level < _APPEND_LEVEL:
         return config
-    return config | {"configurable": options | {APPENDS_TO_KEY: str(options["thread_id"])}}
+    appending = config.copy()
+    appending["configurable"] = options | {APPENDS_TO_KEY: str(options["thread_id"])}
+    return appending
 
 
 async def _run(
