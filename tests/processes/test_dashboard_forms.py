@@ -19,7 +19,7 @@ from flowactor.security import Account, Role
 from flowactor.security.tokens import Tokens
 from flowactor.web import rendering
 from flowactor.web.routes import PAGES
-from flowactor.web.submissions import Submissions
+from flowactor.web.site import _Answering
 from tests.processes.tab import PATIENCE_SECONDS, Tab, needs_browser
 from tests.web.counting_app import BROKEN, MAILS, Approval, Job, Shelf, Tally, app
 
@@ -79,11 +79,9 @@ class Clicker:
         tab.until("!window.isOld")
         tab.see(shown)
         first, second = self.responses
-        assert (first.status_code, first.raw_headers, first.body) == (
-            second.status_code,
-            second.raw_headers,
-            second.body,
-        )
+        assert (first.status_code, first.body) == (second.status_code, second.body)
+        # A login is checked each time, so each of its responses has its own cookie.
+        assert first.raw_headers == second.raw_headers or path == "/login"
         assert self._changes[count:] == []
 
 
@@ -100,15 +98,17 @@ def clicker(tmp_path, monkeypatch):
         tokens=tmp_path / "tokens",
     )
     changes = []
-    serve, answer = Access.request, Submissions.answer
+    serve, answer = Access.request, _Answering._checked
 
     async def noting(self, request):
         if request.sequence:  # only changes have one
             changes.append(request.body)
         return await serve(self, request)
 
-    async def withholding(self, submission, act):
-        response = await answer(self, submission, act)
+    async def withholding(self, visit, token):
+        response = await answer(self, visit, token)
+        if visit.request.method != "POST":
+            return response
         clicking.responses.append(response)
         clicking.has_acted.set()
         with anyio.move_on_after(PATIENCE_SECONDS):
@@ -117,7 +117,7 @@ def clicker(tmp_path, monkeypatch):
         return response
 
     monkeypatch.setattr(Access, "request", noting)
-    monkeypatch.setattr(Submissions, "answer", withholding)
+    monkeypatch.setattr(_Answering, "_checked", withholding)
     with fa.sync.Node(app, config) as node, Tab(tmp_path / "browser") as tab:
         tab.device(1100, 900)
         clicking = Clicker(node, tab, changes)
