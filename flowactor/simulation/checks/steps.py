@@ -11,6 +11,7 @@ from typing import Final
 from attrs import Factory, define
 
 from flowactor.identity import NodeId, RunId, StepKey, describe_key
+from flowactor.machine import Machine
 from flowactor.machine.commands import RetryRule, ScheduleStep
 from flowactor.machine.events import StepCompleted, StepEnded
 from flowactor.machine.failures import CLEANED_UP, Failure
@@ -75,6 +76,23 @@ class StepsChecker:
         return self._books.setdefault((run_id, step), _StepBook())
 
     # -- bodies -----------------------------------------------------------------------------------
+
+    def assigned(self, machines: list[Machine], run_id: RunId, step: str, attempt: int) -> None:
+        """Forget an earlier assignment of this attempt to a worker, if its body cannot have begun.
+
+        A worker holds back a body that must not be repeated until the log has its start. If the
+        owner is lost before that, the next owner assigns the same attempt again.
+        """
+        book = self._book(run_id, step)
+        if not book.is_remote or book.call is None or book.call.retry.is_repeatable:
+            return
+        has_started = [
+            machine.progress.has_started(run_id, run.steps[book.call.step])
+            for machine in machines
+            if (run := machine.runs.get(run_id)) and book.call.step in run.steps
+        ]
+        if not any(has_started) and book.attempts.get(attempt) in ("", "cancelled"):
+            del book.attempts[attempt]
 
     def started(self, run_id: RunId, step: str, attempt: int) -> ScheduleStep:
         """I23: a body begins only after its request was committed, and only once per attempt.
