@@ -138,7 +138,8 @@ async def repair(workflow_id: str, failed_run: str) -> None:
     with suppress(fa.AlreadyExists):  # an earlier attempt has done it
         handle = fa.step_client().get_handle(workflow_id)
         if (await handle.describe()).run_id == failed_run:
-            await fa.step_client().get_handle(workflow_id, run_id=failed_run).fork()
+            failed = fa.step_client().get_handle(workflow_id, run_id=failed_run)
+            await failed.fork(despite_parent=True)  # the parent waits for the fork
 
 
 # -- workflow code ----------------------------------------------------------------------------

@@ -142,9 +142,10 @@ async def test_a_saga_stays_with_its_thread(draining_cluster, monkeypatch, event
         elif event == "remove":
             await c.client(2).cluster.remove(c.owner(run))
         else:
-            tasks = [await c.client(number).start(task, 3600) for number in (2, 3, 1)]
-            await c.until(lambda: len(EXECUTIONS) == 3)
-            assert c.owner(run) == c.owner(tasks[-1]) == 1
+            while 1 not in map(c.owner, tasks):  # the first tasks go to nodes with less work
+                tasks.append(await c.client(1).start(task, 3600))
+                await c.until(lambda: len(EXECUTIONS) == len(tasks))
+            assert c.owner(run) == 1
             c.members[1].leaves.set()
         await trio.sleep(2)  # ample time to cut the step off
         MAY_BOOK.set()

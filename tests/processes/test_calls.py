@@ -63,7 +63,7 @@ async def test_callers_get_their_answers_when_the_owner_is_killed(new_cluster):
                 await account.update(Account.deposit, 5000)
             assert await account.history() == history
             with pytest.raises(fa.DeadlineExceeded):
-                await account.update(Account.cheque, 1, 3600, id="unfinished", timeout=0.5)
+                await account.update(Account.long_poll, id="unfinished", timeout=0.5)
             await account.signal(Account.close)
             assert await account.result() == 500
 

@@ -19,6 +19,7 @@ from tests.processes.upgrading import (
 )
 from tests.processes.versions import versions
 from tests.released.releases import UNSUPPORTED
+from tests.waiting import until_async
 
 pytestmark = pytest.mark.processes
 
@@ -129,7 +130,8 @@ async def test_a_hold_below_the_oldest_level_ends_there(upgrade, both, tmp_path)
     for number, how in zip(cluster.nodes, HOW, strict=True):
         await upgrade.restart(number, new, how)
     async with cluster.client() as client:
-        view = await client.cluster.view()
+        with cluster.awaiting("the oldest level"):  # the last node has yet to announce its own
+            view = await until_async(client.cluster.view, accepts=lambda x: x.level >= OLDEST_LEVEL)
         assert (view.level, view.level_held) == (OLDEST_LEVEL, True)
         assert await client.cluster.release_level()
     await risen(upgrade, both)

@@ -78,7 +78,7 @@ class Mover:
     async def run(self) -> None:
         shelf = fa.get_actor(Shelf, "a")
         await shelf.delete()
-        await fa.sleep(2 * 86_400)
+        await fa.sleep(5 * 86_400)
         assert await shelf.update(Shelf.fill, [9]) == 1
 
 
