@@ -117,10 +117,11 @@ class Account:
         return self.orders
 
 
+# The soak begins with the previous release, which does not have the option ``databases``.
 app = fa.App(
-    [Fulfil, Account, on_worker],
+    [Fulfil, Account, on_worker, DB.relay],
     queues=QUEUES,
-    databases=[DB],
+    schedules=[DB.schedule],
     release=RELEASE,
     loop="asyncio",
     retention=fa.Retention(completed=RETENTION_SECONDS),

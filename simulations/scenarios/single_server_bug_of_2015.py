@@ -24,7 +24,7 @@ STORY = ScenarioTest(
     scenario=Scenario(
         app=app,
         nodes=4,
-        seed=35,  # node 2 is elected at 2.007 s, with the vote of node 3
+        seed=135,  # node 2 is elected at 2.045 s, with the vote of node 3
         acts=(*registers(5, begin=0.8), *workloads()),
         changes=(Reshape((1, 2, 3), 1.53, 1.7), Reshape((2, 3, 4), 1.75, 4.0)),
         faults=(

@@ -120,11 +120,13 @@ if errors:
 
 
 def test_equal_calls_stay_with_their_items(tmp_path):
-    """After two answers, the repaired item has a new number, and the later ones keep theirs."""
+    """After the answers, the repaired item has a new number, and the later ones keep theirs."""
     script = Script(tmp_path, BILLING.format(0))
     assert (script(FAIL), script("1")) == ("abc", "z")
     assert "needs a decision about next_number()" in script.errors
-    assert (script("1", FLOWACTOR_RETRY="rerun"), script(FLOWACTOR_RETRY="rerun")) == ("", "")
+    assert [script("1", FLOWACTOR_RETRY="rerun") for _ in range(2)] == ["", ""]
+    assert "needs a decision about invoice('b'" in script.errors
+    assert script(FLOWACTOR_RETRY="reuse") == ""
     numbers = (tmp_path / "numbers").read_text().split()
     assert len(set(numbers)) == len(numbers) == 4
 
