@@ -52,10 +52,11 @@ def written_ns(folder):
     return max(times)
 
 
-def continued(data_format, folder, script, *arguments):
+def continued(data_format, folder, script, *arguments, answer=""):
     """Run a script an hour after it was killed, and return what it prints.
 
-    With today's date, its retries and timeouts would become due as the fixture gets older.
+    With today's date, its retries and timeouts would become due as the fixture gets older. With an
+    ``answer``, the script must first stop to ask a question.
     """
     with tarfile.open(DATA / f"{data_format}/script.tar.xz") as archive:
         archive.extractall(folder, filter="data")
@@ -67,6 +68,11 @@ def continued(data_format, folder, script, *arguments):
     search_path = os.pathsep.join(filter(None, [str(folder), os.environ.get("PYTHONPATH")]))
     environment = os.environ | {"WHEN": "now", "PYTHONPATH": search_path}
     command = [sys.executable, script, *arguments]
+    if answer:
+        options = {"cwd": path.parent, "env": environment, "timeout": 100}
+        asked = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+        assert "fa.run needs a decision" in asked.stderr
+        environment["FLOWACTOR_RETRY"] = answer
     return json.loads(
         subprocess.check_output(command, cwd=path.parent, env=environment, timeout=100)
     )
@@ -130,16 +136,15 @@ def test_django_tasks_finish(data_format, tmp_path):
     ]
 
 
-@pytest.mark.parametrize(
-    ("data_format", "call"), [(7, "call then"), *((each, "call now") for each in range(8, 13))]
-)
-def test_a_script_continues(data_format, call, tmp_path):
+@pytest.mark.parametrize("data_format", formats_from(7))
+def test_a_script_continues(data_format, tmp_path):
     """Its journal, the rows of its outbox, and the checkpoints of its graph and its agent. Since
-    format 8, the outcome of a finished call belongs to its command line, which differs here. From
-    format 13 on, the script would stop to ask about that.
+    format 8, a job belongs to its command line, which differs here. So the script first asks
+    whether it continues that job.
     """
-    assert continued(data_format, tmp_path, "script_v7.py", "now") == [
-        *(call, "poll now", "poll now", "left then", "right then", "tool then"),
+    answer, poll = ("reuse", "poll then") if data_format >= 8 else ("", "poll now")
+    assert continued(data_format, tmp_path, "script_v7.py", "now", answer=answer) == [
+        *("call then", poll, poll, "left then", "right then", "tool then"),
         *("delivered signal", "delivered start", "waiting signal", "waiting start"),
     ]
 
