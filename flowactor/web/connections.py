@@ -156,10 +156,12 @@ def _refusing_after_the_body(site: ASGIApp) -> ASGIApp:
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
         has_more, size = True, 0
+        # The last part of the body, if it was read here. The app would otherwise wait for it.
+        kept: list[Message] = []
 
         async def receiving() -> Message:
             nonlocal has_more, size
-            message = await receive()
+            message = kept.pop() if kept else await receive()
             has_more = message.get("more_body", False)
             size += len(message.get("body", b""))
             return message
@@ -168,7 +170,8 @@ def _refusing_after_the_body(site: ASGIApp) -> ASGIApp:
             if message.get("status", HTTPStatus.OK) >= HTTPStatus.MULTIPLE_CHOICES:
                 with trio.move_on_after(_BODY_SECONDS):
                     while has_more and size < _SEND_BYTES:
-                        await receiving()
+                        if not (part := await receiving()).get("more_body"):
+                            kept.append(part)
             await send(message)
 
         await site(scope, receiving, sending)

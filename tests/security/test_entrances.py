@@ -234,6 +234,16 @@ def test_a_refusal_waits_for_a_body_that_is_sent_separately(site, monkeypatch, h
         assert connection.getresponse().status == status
 
 
+def test_a_refusal_does_not_delay_the_next_request(site, monkeypatch):
+    """The API must not wait for a body that the server has already read on its behalf."""
+    monkeypatch.setattr("flowactor.web.http_api.application._DISCARD_SECONDS", 3600)
+    with closing(http.client.HTTPConnection(site.node.web_address, timeout=20)) as connection:
+        for _ in range(2):
+            connection.request("POST", "/api/run/cancel", b"{}", FOREIGN_ADMIN)
+            response = connection.getresponse()
+            assert (response.status, bool(response.read())) == (403, True)
+
+
 def test_a_reader_changes_nothing_and_sees_no_token_on_any_route(site):
     """An admin does see the token, so these requests reach the places that have it."""
     _, key = parse_token(site.token)
