@@ -6,11 +6,12 @@ import socket
 from contextlib import ExitStack, suppress
 from importlib.metadata import version
 
-import httpx
 import pytest
 
 import flowactor as fa
 from tests.ext.django.hosts.conftest import PATIENCE_SECONDS, Site
+
+httpx = pytest.importorskip("httpx")  # the environment for Django 6 has no other frameworks
 
 pytestmark = pytest.mark.processes
 
