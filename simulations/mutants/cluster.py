@@ -11,6 +11,7 @@ from flowactor.cluster.group.actor import ExecutionGroup, GroupActor
 from flowactor.cluster.group.ticking import Ticking
 from flowactor.cluster.peers import failure_detector
 from flowactor.cluster.runs.catching_up import CatchUp
+from flowactor.cluster.runs.owner_leases import OwnerLeases
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.identity import NodeId
 from flowactor.machine.level import Level
@@ -449,6 +450,19 @@ def founders_forget_their_levels(original: Original, founder: Membership) -> Any
     """A new cluster stays at level 1 until every founder has announced itself."""
     founding = original(founder)
     return founding and evolve(founding, greetings=())
+
+
+@mutant(
+    OwnerLeases._has_read_backlog,
+    rule="planned_handover",
+    test=(
+        "tests/cluster/test_catching_up.py"
+        "::test_a_woken_node_reads_its_backlog_before_it_announces_itself"
+    ),
+)
+def woken_node_trusts_old_messages(original: Original, leases: OwnerLeases) -> bool:
+    """A node that was frozen takes an outdated commit index for the present one."""
+    return True
 
 
 @mutant(

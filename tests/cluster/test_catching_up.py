@@ -1,15 +1,18 @@
 """A node that returns to a busy cluster gets no runs until it has caught up."""
 
+from collections import deque
+
 import pytest
+import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
 import flowactor as fa
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.cluster.runs.catching_up import CatchUp
-from flowactor.codec.records import decode
+from flowactor.codec.records import decode, encode
 from flowactor.limits import NANOSECONDS, TICK_SECONDS
-from flowactor.machine.operations import AnnounceNode
+from flowactor.machine.operations import AnnounceNode, ReassignRuns
 from tests.cluster.harness import cluster
 
 pytestmark = pytest.mark.long
@@ -46,6 +49,43 @@ async def test_a_node_catches_up_before_it_announces_itself(tmp_path, autojump_c
         monkeypatch.setattr(GroupActor, "propose", note_lag)
         await c.start(absent)
         await c.until(lambda: leading.machine.nodes[absent].alive)
+    assert max(lags) == 0
+
+
+async def test_a_woken_node_reads_its_backlog_before_it_announces_itself(
+    tmp_path, autojump_clock, monkeypatch
+):
+    """The messages that have waited for a frozen node contain outdated commit indexes."""
+    lags, backlog = [], deque()
+    propose, receive = GroupActor.propose, GroupActor.receive
+
+    def note_lag(group, operation):
+        if group is frozen and isinstance(decode(operation), AnnounceNode):
+            lags.append(leading.applied - group.applied)
+        propose(group, operation)
+
+    def hold(group, *message):
+        if group is frozen:
+            backlog.append(message)
+        else:
+            receive(group, *message)
+
+    async with cluster(tmp_path, fa.App([job]), 3) as c:
+        leader = await c.settle()
+        absent = leader % 3 + 1
+        leading, frozen = c.node(leader).groups[1], c.node(absent).groups[1]
+        monkeypatch.setattr(GroupActor, "propose", note_lag)
+        monkeypatch.setattr(GroupActor, "receive", hold)
+        leading.propose(encode(ReassignRuns(absent, leading.status.term)))
+        await c.until(lambda: not leading.machine.nodes[absent].alive)
+        for _ in range(30):
+            await c.client(leader).execute(job)
+        with trio.fail_after(60):
+            while not leading.machine.nodes[absent].alive:
+                if backlog:
+                    receive(frozen, *backlog.popleft())
+                await trio.sleep(0.01)
+        monkeypatch.undo()
     assert max(lags) == 0
 
 
