@@ -61,7 +61,8 @@ def test_every_procedure_has_a_test():
     for section, (steps, test) in ELSEWHERE.items():
         path, name = test.split("::")
         assert (len(procedures()[section].steps), procedures()[section].commands) == (steps, {})
-        assert f"def {name}(" in (ROOT / path).read_text()
+        if not (ROOT / "PKG-INFO").exists():  # a source distribution lacks the tests of upgrades
+            assert f"def {name}(" in (ROOT / path).read_text()
 
 
 def test_procedures_are_recognized():
