@@ -4,12 +4,12 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.limits import QUEUE_BACKLOG_MAX, RESEND_SECONDS
+from flowactor.limits import OWNER_LEASE_SECONDS, QUEUE_BACKLOG_MAX, RESEND_SECONDS
 from flowactor.machine.queues import policy
 from flowactor.observability.events import DeclarationIgnored
 from tests.cluster.pasts import own_queues
 from tests.features.messages.conftest import add_group
-from tests.features.queues.crashes import crash, on_one_and_three
+from tests.features.queues.crashes import crash, kill_and_elect, on_one_and_three
 from tests.features.queues.jobs import Echo, Job, Laps, Parent, app_with, most_at_once
 
 
@@ -94,17 +94,17 @@ async def test_priority_then_turns_then_arrival(autojump_clock, nodes, size):
     "victim", [pytest.param(0, marks=pytest.mark.long), 1, pytest.param(2, marks=pytest.mark.long)]
 )
 async def test_no_window_has_more_than_the_rate(autojump_clock, nodes, victim):
-    """Also when admitted runs begin late, because their node has died. Node 1 leads and has the
-    queue. Right before a window opens, a death costs most: one owner lease.
+    """Also when admitted runs begin late, because their node has died. Node 1 is the leader. Right
+    before a window opens, a death costs most: one owner lease, or the election if split votes make
+    that longer.
     """
     async with nodes(size=3, rate=fa.Rate(10, per=1)) as c:
         runs = [await c.client(1 + n % 3).start(Job.run, 0, queue="q") for n in range(100)]
         await trio.sleep(2.95)
-        if victim:
-            c.kill(victim)
+        delay = max(OWNER_LEASE_SECONDS, await kill_and_elect(c, victim)) if victim else 0
         began = sorted([(await c.client(3).get_handle(run.id).result())[0] for run in runs])
         assert all(late - early > 1 for early, late in zip(began, began[10:], strict=False))
-        assert began[-1] - began[9] < (10.6 if victim else 9.1)
+        assert began[-1] - began[9] < 9.1 + delay
 
 
 @pytest.mark.long
