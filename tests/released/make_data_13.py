@@ -9,6 +9,7 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -16,15 +17,21 @@ import trio
 import trio.testing
 
 import flowactor as fa
+from flowactor.backups.catalog import find_backup
+from flowactor.backups.restore import restore_backup
 from flowactor.client.exports import ExportedHistory
 from flowactor.codec import records
 from flowactor.identity import ACTOR_VERSION, slot_of
+from flowactor.storage import DirectoryDisk
+from flowactor.stores import open_store
+from tests.cluster.harness import SeededEntropy
 from tests.released import make_data_2 as base
 from tests.released import make_data_11
 from tests.released import workflows_v13 as v13
 from tests.released.make_data_4 import MEMORY, REST_SECONDS
 from tests.released.opening import DATA
 from tests.released.workflows_v1 import Outside
+from tests.released.workflows_v4 import HOUR
 
 
 class Cluster(make_data_11.Cluster):
@@ -42,13 +49,16 @@ async def start_repetitions(client: fa.Client) -> None:
         await client.start(v13.booking, id=f"booking-{name}")
         await client.get_actor(v13.Till, name).signal(v13.Till.sell)
     await client.start(v13.reporting, id="reporting")
+    await client.start(v13.renaming, id="renaming")
     await trio.sleep(REST_SECONDS)
     await client.variable("fixed", bool).set(True)
     await client.get_actor(v13.Till, "answered").redeliver()
     for name in ("asking", "answered"):
         await client.get_handle(f"booking-{name}").fork(id=f"retry-{name}")
+    await client.get_handle("renaming").fork(id="renamed-answered")
     await client.search("type=reporting").begin("fork", at_most=1, despite_parent=True)
-    for name, answer in (("quote", "reuse"), ("retry", "rerun"), ("retry", "reuse")):
+    answers = ("quote", "reuse"), ("retry", "rerun"), ("retry", "reuse"), ("renamed", "reuse")
+    for name, answer in answers:
         await trio.sleep(REST_SECONDS)
         assert await client.get_handle(f"{name}-answered").decide(answer)
 
@@ -69,6 +79,7 @@ async def start_attempts(client: fa.Client) -> None:
 
 async def start_tasks(client: fa.Client) -> None:
     """One set of tasks has ended, and another waits in the paused queue."""
+    await client.start(fa.call(v13.announce_task), id="prepared")
     await client.execute(v13.enqueue_tasks.run, id="ended-tasks")
     await trio.sleep(REST_SECONDS)
     await client.queues.pause(v13.RENDERS)
@@ -77,6 +88,7 @@ async def start_tasks(client: fa.Client) -> None:
 
 async def start_cleanup(client: fa.Client) -> None:
     await client.start(v13.seating, id="expiring", timeout=1)
+    await client.start(v13.seating, id="overdue", timeout=4 * HOUR)
     cancelled = await client.start(v13.seating, id="cancelled")
     await trio.sleep(1)
     await cancelled.cancel()
@@ -145,7 +157,25 @@ async def make(folder: Path, name: str, size: int) -> list[ExportedHistory]:
         await client.backup(folder / "backups")
         histories = await pack(cluster, client, name)
         nursery.cancel_scope.cancel()
+    if size == 1:
+        await make_restored(cluster)
     return histories
+
+
+async def make_restored(original: Cluster) -> None:
+    """The backup is restored after the timeout of the run "overdue"."""
+    original.skip(hours=5)
+    with TemporaryDirectory(dir=original.folder.parent) as path:
+        cluster, store = Cluster(Path(path), 1), open_store(original.folder / "backups")
+        cluster.clock, cluster.level = original.clock, original.level
+        cluster.entropy = SeededEntropy("restored")
+        with closing(DirectoryDisk(cluster.folder / "node-1")) as disk:
+            settings = {"entropy": cluster.entropy, "now_ns": cluster.clock.now_ns()}
+            backup = find_backup(store, None)
+            restore_backup(store, backup, disk, address=cluster.addresses[0], **settings)
+        async with cluster.serving(1) as client:
+            await trio.sleep(30)
+            await pack(cluster, client, "restored")
 
 
 def make_scripts(folder: Path) -> None:

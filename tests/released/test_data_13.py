@@ -26,6 +26,7 @@ RESULTS = {
     "overstaying": "timed out now",
     "noting": "refused now",
     "dividing": ["due now", "0." + "3" * 28],
+    "renamed-answered": "rent then",
     "quote-answered": "first then",
     "retry-answered": ["room then", "deposit then"],
 }
@@ -110,8 +111,21 @@ async def test_open_runs_finish(cluster, source, tmp_path, monkeypatch, autojump
             assert {name: await client.get_handle(name).result() for name in results} == results
             for check in (check_cleanup, check_messages, check_questions, check_tasks):
                 await check(client)
+            [failing] = kept.runs["prepared"].steps
+            assert await client.get_handle("prepared").result() == failing.last_failure.message
             assert not (await client.status()).moves
             await until(lambda: all(len(same) == 1 for same in c.digests().values()), "one state")
+
+
+async def test_a_restored_cluster_knows_when_it_was_restored(tmp_path, monkeypatch, autojump_clock):
+    """A run whose timeout had passed by then must not compensate."""
+    monkeypatch.setattr(Outside, "ready", True)
+    kept = unpack("13/restored.tar.xz", tmp_path)
+    async with opened(kept, v13.APP) as c:
+        overdue = await c.client.get_handle("overdue").describe()
+        assert comparable(overdue) == comparable(kept.runs["overdue"])
+        assert "before the cluster was restored" in overdue.reason
+        assert len((await c.client.status()).restores) == 1
 
 
 def test_histories_replay(tmp_path):

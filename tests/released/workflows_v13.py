@@ -204,6 +204,18 @@ async def reporting() -> str:
         raise
 
 
+@fa.step(retry=fa.FAIL_ON_ERROR)
+async def debit(what: str) -> str:
+    return await charge.function(what)
+
+
+@fa.workflow
+async def renaming() -> str:
+    """In its retry, the charge has another name, and takes its checkpoint along."""
+    is_retry = fa.workflow_info().workflow_id == "renamed-answered"
+    return await (debit if is_retry else charge)("rent")
+
+
 # -- tasks and declarations -----------------------------------------------------------------------
 
 
@@ -221,6 +233,13 @@ def index(page: Page) -> str:
     return stamped(f"indexed {page.number}")
 
 
+def announce() -> str:
+    """It starts from a prepared call. Both its error and its result are its idempotency key."""
+    if not Outside.ready:
+        raise ConnectionError(fa.step_info().idempotency_key)
+    return fa.step_info().idempotency_key
+
+
 @fa.step
 async def enqueue_tasks() -> list[str]:
     """The first task teaches its node the pattern for the others. Returns the tasks' ids."""
@@ -231,9 +250,10 @@ async def enqueue_tasks() -> list[str]:
 
 CODE = (
     *(paying, travelling, dial, overstaying, seating, Tab, noting, old_noting, approving, dividing),
-    *(quote, Till, booking, reporting, linger, print_once, enqueue_tasks, v8.stamp),
+    *(quote, Till, booking, reporting, renaming, linger, print_once, enqueue_tasks, v8.stamp),
 )
 DAILY = fa.Schedule("daily", fa.call(v8.stamp.run, "daily"), cron="0 3 * * *")
 APP = fa.App(CODE, name="shop", queues=[RENDERS, LINE], schedules=[DAILY])
 render_task = APP.task(queue="renders")(render)
 index_task = APP.task(queue="renders")(index)
+announce_task = APP.task(retry=fa.RetryPolicy(initial_interval=HOUR))(announce)
