@@ -22,7 +22,7 @@ the soak continues. The exit code is then 1, and the logs and the data are kept.
 
 Progress is judged too. A probe task goes through the outbox every two seconds, and must never wait
 for more than 30. An order or a bill may take longer only behind a burst. Each such period is listed
-at the end, with what happened during it.
+at the end, with what happened during it, and with the CPU time that a shared host has withheld.
 
     sudo apt-get install postgresql
     pip install -e '.[pydantic-ai,sqlalchemy]' 'django>=6' 'psycopg[binary]' 'gunicorn>=26'
@@ -59,7 +59,7 @@ from soaks.harness import (
 )
 from soaks.ledger import FOLDER, Spans, read_ledger
 from soaks.orders import PROBES, REPORTS, Effect, Fate, Sale, Stage, fix_below, peaks, wrong_tools
-from soaks.progress import events_during, stalls
+from soaks.progress import CpuSample, events_during, sample_cpu, stalls, stolen_share
 from support.programs import POSTGRES, Postgres, free_ports, send
 
 from flowactor import Retention
@@ -91,6 +91,7 @@ class Deployment(Soak):
         self.tickets: list[str] = []
         self.probes: list[float] = []
         """The time at which each probe was sent."""
+        self.cpu_samples: list[CpuSample] = []
         self.bursts: list[float] = []
         self.database = Postgres(options.postgres, FOLDER / "postgres", postgres)
         self.customers, self.repairing = asyncio.Semaphore(CUSTOMERS), asyncio.Lock()
@@ -162,6 +163,10 @@ class Deployment(Soak):
         while await self.pause(2):
             self.probes.append(time.monotonic())
             self.tasks.create_task(self.send_probe(len(self.probes) - 1))
+
+    async def keep_sampling_cpu(self) -> None:
+        while await self.pause(1):
+            self.cpu_samples.append(sample_cpu(time.monotonic()))
 
     async def send_probe(self, number: int) -> None:
         with self.checking(f"probe {number}"):
@@ -466,7 +471,8 @@ class Deployment(Soak):
             (self.say if has_burst else self.wrong)(
                 f"from {stall.since - self.began:.0f} to {stall.to - self.began:.0f} s,"
                 f" {stall.waits} {work} waited for up to {stall.longest_seconds:.0f} s, during:"
-                f" {'; '.join(events) or 'no fault'}"
+                f" {'; '.join(events) or 'no fault'}. The host withheld"
+                f" {stolen_share(stall, self.cpu_samples):.0%} of the CPU time"
             )
 
     # -- the whole soak ---------------------------------------------------------------------------
@@ -491,6 +497,7 @@ class Deployment(Soak):
                 self.tasks.create_task(self.keep_waking_trials())
                 self.tasks.create_task(self.keep_opening_tickets())
                 self.tasks.create_task(self.keep_probing())
+                self.tasks.create_task(self.keep_sampling_cpu())
                 for task in (self.sell(), self.watch(), self.report("postgres")):
                     self.tasks.create_task(task)
                 await self.grow()

@@ -1,6 +1,8 @@
 """Finds the periods in which the work of a soak has waited too long."""
 
+import math
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 from typing import NamedTuple
 
 from soaks.ledger import Spans
@@ -41,3 +43,26 @@ def stalls(waits: Spans) -> Iterator[Stall]:
 def events_during(stall: Stall, events: Iterable[tuple[float, float, str]]) -> list[str]:
     """The names of the events that overlap a stall. Each event has its start and its end."""
     return [what for since, to, what in events if stall.overlaps(since, to)]
+
+
+class CpuSample(NamedTuple):
+    """The ticks of all cores since the machine started, and those that its host has withheld."""
+
+    at: float
+    ticks: int
+    stolen: int
+
+
+def sample_cpu(now: float) -> CpuSample:
+    *others, stolen = map(int, Path("/proc/stat").read_text().split()[1:9])
+    return CpuSample(now, sum(others) + stolen, stolen)
+
+
+def stolen_share(stall: Stall, samples: Iterable[CpuSample]) -> float:
+    """How much of the machine's CPU time went to other virtual machines during a stall. It is
+    NaN if the stall has fewer than two samples.
+    """
+    inside = [each for each in samples if stall.since <= each.at <= stall.to]
+    if len(inside) < 2:
+        return math.nan
+    return (inside[-1].stolen - inside[0].stolen) / (inside[-1].ticks - inside[0].ticks)

@@ -99,6 +99,10 @@ def test_the_soak_finds_the_periods_in_which_work_has_waited(monkeypatch, tmp_pa
     assert first == (10, 70, 2, 50)
     assert (last.since, last.waits) == (100, 1)
     assert progress.events_during(first, [(0, 9, "kill"), (5, 11, "freeze")]) == ["freeze"]
+    samples = [(5, 0, 0), (11, 1200, 10), (69, 12_800, 8710), (75, 14_000, 8710)]
+    assert progress.stolen_share(first, map(progress.CpuSample._make, samples)) == 0.75
+    now = progress.sample_cpu(0)
+    assert 0 <= now.stolen < now.ticks
 
 
 def test_each_published_table_stands_once(monkeypatch):
