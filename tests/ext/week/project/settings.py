@@ -19,6 +19,8 @@ TASKS = {
             "connect": os.environ["WEEK_NODES"],
             "retry": {"webhooks": fa.RetryPolicy()},
             "start_to_close": {"uploads": 1},
+            # A thread that hangs keeps its slot for a minute, in which several bursts arrive.
+            "concurrency": {"uploads": 100},
             "tasks": {"jobs.make_report": {"start_to_close": 300, "process": True}},
         },
     }
