@@ -92,7 +92,7 @@ class _Block:
     _origin: Origin
 
     def __init__(self, attempt: AttemptTasks) -> None:
-        self._attempt: Final = attempt
+        self._attempt = attempt
         self._thread_calls: ThreadCalls | None = None  # only in the coroutine of a plain step
         self.body: Task | None = None
         self.is_ending = False
@@ -112,13 +112,15 @@ class _Block:
                 body.cancel()
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        limit_seconds = self._attempt.limit_seconds
+        del self._attempt  # this ends a reference cycle
         if (body := self.body) is None:
             return
         try:
             # These two errors mean that the event loop is closed, or that the program is ending.
             if error is not None and not isinstance(error, GeneratorExit | KeyboardInterrupt):
                 self.is_ending = True
-                await self._end_leftovers(body)
+                await self._end_leftovers(body, limit_seconds)
                 if self._thread_calls is not None:
                     await self._thread_calls.wait()
         finally:
@@ -151,16 +153,16 @@ class _Block:
             and (task.cancelling() or any(map(_is_over, origin.awaiters)))
         }
 
-    async def _end_leftovers(self, body: Task) -> None:
+    async def _end_leftovers(self, body: Task, limit_seconds: float) -> None:
         now = body.get_loop().time
-        deadline = now() + self._attempt.limit_seconds
+        deadline = now() + limit_seconds
         cancelled = set[Task]()
         while self._origin.unfinished:
             self._note_ended_and_shared()
             if not (leftovers := self.leftovers()):
                 return
             if now() >= deadline:
-                _report_unfinished(len(leftovers), self._attempt.limit_seconds)
+                _report_unfinished(len(leftovers), limit_seconds)
                 return
             # A second cancellation would cut a task's cleanup short.
             if due := [

@@ -392,6 +392,25 @@ async def test_finished_tasks_are_freed_while_the_attempt_runs(autojump_clock):
         gc.enable()
 
 
+async def test_an_ended_attempt_needs_no_garbage_collector(autojump_clock):
+    """A reference cycle for each attempt would slow down every async step."""
+    factories = []
+
+    async def body():
+        factories.append(weakref.ref(asyncio.get_running_loop().get_task_factory()))
+
+    async def is_freed():
+        assert await asyncio.create_task(attempt(body)) is None
+        await asyncio.sleep(1)
+        return factories[0]() is None
+
+    gc.disable()
+    try:
+        assert await run_asyncio(is_freed())
+    finally:
+        gc.enable()
+
+
 async def test_a_callback_can_be_added_with_a_method_from_before_the_tasks_end(autojump_clock):
     """Another thread does that with ``loop.call_soon_threadsafe(task.add_done_callback, ...)``."""
     ended = []
