@@ -52,7 +52,8 @@ def peer_of(setup: str, chosen: argparse.Namespace) -> tuple[System, str, list[s
     if setup == "embedded":
         postgres = chosen.postgres or find(Path("/usr/lib/postgresql"), "*/bin/postgres")
         system = System("DBOS", "system_dbos.py", (str(Path(postgres).parent),), python)
-        versions = [output(python, "-c", PRINT_VERSION, "dbos"), output(postgres, "--version")]
+        postgres_version = output(postgres, "--version").split()[2]
+        versions = [output(python, "-c", PRINT_VERSION, "dbos"), f"PostgreSQL {postgres_version}"]
         return system, chosen.dbos_steps, versions
     program = find(chosen.peers, "node_modules/@restatedev/restate-server-*/bin/restate-server")
     title = f"Restate, {flowactor_system(setup).title}"
