@@ -95,11 +95,11 @@ async def start_cleanup(client: fa.Client) -> None:
 
 
 async def delay_a_move(client: fa.Client) -> None:
-    """For ten minutes, the move waits for the slot to come free. Then the run's owner delays it."""
+    """The move waits a minute for the stopped step. Then the owner delays it for ten minutes."""
     await client.start(v13.travelling, id="travelling")
     await trio.sleep(REST_SECONDS)
     await client.cluster.move([slot_of("travelling")], 2)
-    await trio.sleep(610)
+    await trio.sleep(120)
 
 
 async def pack(cluster: Cluster, client: fa.Client, name: str) -> list[ExportedHistory]:
@@ -178,6 +178,15 @@ async def make_restored(original: Cluster) -> None:
             await pack(cluster, client, "restored")
 
 
+def make_repeatable_agent(folder: Path) -> None:
+    """The script of format 7 dies in a single attempt, which level 13 would not repeat."""
+    source = Path(__file__).with_name("script_v7.py").read_text()
+    shutil.rmtree(folder)
+    folder.mkdir()
+    (folder / "script_v7.py").write_text(source.replace("maximum_attempts=1", "maximum_attempts=2"))
+    assert subprocess.call([sys.executable, "script_v7.py", "then"], cwd=folder) == 7
+
+
 def make_scripts(folder: Path) -> None:
     """The scripts of format 12, one that has retried a call, and one that has tasks."""
     executions = [
@@ -193,6 +202,8 @@ def make_scripts(folder: Path) -> None:
         command = [sys.executable, Path(script).name]
         assert subprocess.call(command, cwd=folder / name, env=os.environ | {"WHEN": when}) == code
     make_data_11.make_scripts(folder)
+    make_repeatable_agent(folder / "script_v7")
+    base.pack_folder(folder, "script.tar.xz")
 
 
 def main() -> None:
