@@ -283,8 +283,7 @@ class Soak:
                 server.start()
         view = await self.client.status()
         is_upgraded = not any(machine.is_old for machine in self.machines)
-        has_cores = is_upgraded or all(machine.cores > 1 for machine in self.machines)
-        processes = sum(machine.cores for machine in self.machines) if has_cores else 3
+        processes = sum(machine.cores for machine in self.machines)
         voters = min(3, len(self.machines))
         up = [x for x in view.nodes if (x.state, x.liveness) == ("member", "alive") and x.reachable]
         slots = [group.slots for group in view.placements]
