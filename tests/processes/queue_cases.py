@@ -145,8 +145,9 @@ async def tick_through(client, kills, schedule):
     assert view.next == zero + dealt_with(view) * SECOND
     # A pause would hold the buffer. And a time that is due at a change gets its turn only after the
     # change, so end at a known time, and wait for it.
-    last = view.next + 2 * SECOND
+    last = view.next + 10 * SECOND
     await client.schedules.put(evolve(schedule, until=last))
+    assert dt.datetime.now(dt.UTC) < last, "the change took so long that later times may be due"
     return first, zero, await until(describe, lambda view: zero + dealt_with(view) * SECOND > last)
 
 
