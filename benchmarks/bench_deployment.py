@@ -22,7 +22,8 @@ the soak continues. The exit code is then 1, and the logs and the data are kept.
 
 Progress is judged too. A probe task goes through the outbox every two seconds, and must never wait
 for more than 30. An order or a bill may take longer only behind a burst. Each such period is listed
-at the end, with what happened during it, and with the CPU time that a shared host has withheld.
+at the end, with what happened during it, how quickly the site answered, and how much CPU time a
+shared host has withheld.
 
     sudo apt-get install postgresql
     pip install -e '.[pydantic-ai,sqlalchemy]' 'django>=6' 'psycopg[binary]' 'gunicorn>=26'
@@ -91,6 +92,8 @@ class Deployment(Soak):
         self.tickets: list[str] = []
         self.probes: list[float] = []
         """The time at which each probe was sent."""
+        self.probe_requests: Spans = []
+        """For each probe that the site has accepted, when it was sent and when it was accepted."""
         self.cpu_samples: list[CpuSample] = []
         self.bursts: list[float] = []
         self.database = Postgres(options.postgres, FOLDER / "postgres", postgres)
@@ -171,6 +174,7 @@ class Deployment(Soak):
     async def send_probe(self, number: int) -> None:
         with self.checking(f"probe {number}"):
             await self.request("POST", f"/probes/{number}")
+            self.probe_requests.append((self.probes[number], time.monotonic()))
 
     async def start_many(self, workflow: str, count: int, **options: object) -> None:
         async def start_each(numbers: Iterator[int]) -> None:
@@ -468,10 +472,14 @@ class Deployment(Soak):
         for stall in stalls(waits):
             has_burst = any(stall.overlaps(at - 1, at + 1) for at in bursts)
             events = ["a burst"] * has_burst + events_during(stall, self.events)
+            requests = [
+                to - since for since, to in self.probe_requests if stall.overlaps(since, to)
+            ]
             (self.say if has_burst else self.wrong)(
                 f"from {stall.since - self.began:.0f} to {stall.to - self.began:.0f} s,"
                 f" {stall.waits} {work} waited for up to {stall.longest_seconds:.0f} s, during:"
-                f" {'; '.join(events) or 'no fault'}. The host withheld"
+                f" {'; '.join(events) or 'no fault'}. The site took up to"
+                f" {max(requests, default=0):.0f} s to accept a probe, and the host withheld"
                 f" {stolen_share(stall, self.cpu_samples):.0%} of the CPU time"
             )
 

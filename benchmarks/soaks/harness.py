@@ -167,6 +167,9 @@ class Soak:
 
     def __init__(self, options: argparse.Namespace) -> None:
         FOLDER.mkdir()
+        # Without bytecode, each start of a process costs three times as much CPU time. All servers
+        # of a soak share one machine, so a restart would starve the others.
+        os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
         if options.upgrade_from:
             path = BENCHMARKS.parent / f"tests/released/flowactor-{options.upgrade_from}.tar.xz"
             with tarfile.open(path) as archive:
