@@ -84,13 +84,16 @@ class Config:
         return bool(self.queues and (find_spec("django.tasks") or find_spec("django_tasks")))
 
 
-@functools.cache
 def load() -> Config:
     """Return the project's configuration.
 
     Raises:
         ImproperlyConfigured: a setting is invalid.
     """
+    return _cached_read()
+
+
+def _read() -> Config:
     options: dict[str, Any] = {}
     for where, given in _sources():
         for name, value in _checked(where, given).items():
@@ -116,9 +119,16 @@ def load() -> Config:
     return config
 
 
+_cached_read = functools.cache(_read)
+
+
 @receiver(setting_changed)
-def _forget(**_: object) -> None:
-    load.cache_clear()
+def forget(**_: object) -> None:
+    """Make ``load`` read the settings again. This replaces the cache instead of clearing it,
+    because a thread that is still reading the old settings would store them in it afterwards.
+    """
+    global _cached_read  # noqa: PLW0603
+    _cached_read = functools.cache(_read)
 
 
 def real_addresses() -> str:

@@ -98,7 +98,7 @@ def configure(databases, request):
 
         yield change
         disconnect()
-    conf.load.cache_clear()
+    conf.forget()
 
 
 @pytest.fixture(params=SETUPS)

@@ -3,6 +3,8 @@
 import json
 import runpy
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from importlib.util import find_spec
 
@@ -68,6 +70,24 @@ def test_invalid_settings_are_explained(setting, message):
         with pytest.raises(ImproperlyConfigured, match=message):
             conf.load()
         assert [error.id for error in checks.run_checks(databases=[])] == ["flowactor.E001"]
+
+
+def test_an_override_applies_although_another_thread_is_reading_the_old_settings():
+    """The relays of a test's node read the settings at any time."""
+    is_reading, may_finish = threading.Event(), threading.Event()
+
+    class SlowRouter:
+        def allow_migrate(self, db, app_label, **hints):
+            is_reading.set()
+            return may_finish.wait(30)
+
+    with override_settings(DATABASE_ROUTERS=[SlowRouter()]), ThreadPoolExecutor() as pool:
+        old = pool.submit(conf.load)
+        assert is_reading.wait(30)
+        with override_settings(FLOWACTOR={"release": 7}):
+            may_finish.set()
+            old.result()
+            assert make_app().release == 7
 
 
 def test_the_settings_must_name_an_app_from_make_app():

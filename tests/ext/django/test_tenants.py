@@ -55,7 +55,7 @@ async def both() -> list[str]:
     return [await write(), await look(), await look()]
 
 settings.TENANT_APPS = APPS[:2]  # now the router refuses our app while a tenant is selected
-conf.load.cache_clear()
+conf.forget()
 connection.set_schema("acme")
 with transaction.atomic():
     start(fa.call(both), id="order")
